@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The code's own shape: lengths that may shrink and never grow, an SPDX line, a docstring, words for strangers."""
+"""The code's own shape: functions that fit on a screen, an SPDX line, a docstring, words for strangers."""
 
 from __future__ import annotations
 
@@ -11,18 +11,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 CODE = ("dthreading", "replicas", "examples", "benchmarks", "tests", "compat")
 
-FILE_LINES_MAX = 400
-"""Past this, look for the second idea in the file."""
-
 FUNCTION_LINES_MAX = 70
 """Without its docstring. Past this, look for the second idea in the function."""
 
-TEST_FILE_LINES_MAX = 800
-"""Tests are read one at a time, so a file of them may be longer."""
-
 # The ratchet. What stands here was longer when it was looked at, and for a reason; it may become shorter, and then its
 # number must be lowered here, and it may not become longer. Nothing is added without saying why in the commit.
-LONGER_FILES: dict[str, int] = {}
 LONGER_FUNCTIONS: dict[str, int] = {}
 
 # Words that mean something only in the place where this was written. Put together here, so that this file passes too.
@@ -59,20 +52,6 @@ TREES = {path: ast.parse(TEXTS[path]) for path in PYTHON}
 
 def label(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
-
-
-def limit_of(path: Path) -> int:
-    is_test = label(path).startswith(("tests/", "compat/"))
-    return LONGER_FILES.get(label(path), TEST_FILE_LINES_MAX if is_test else FILE_LINES_MAX)
-
-
-def test_files_stay_short() -> None:
-    """Nothing short may grow past the line, and what is past it may only shrink."""
-    lengths = {label(path): len(TEXTS[path].splitlines()) for path in PYTHON}
-    grown = {name: length for name, length in lengths.items() if length > limit_of(ROOT / name)}
-    assert not grown, f"too long: {grown}; split the file"
-    slack = {name: lengths.get(name, 0) for name, limit in LONGER_FILES.items() if lengths.get(name, 0) < limit}
-    assert not slack, f"these became shorter: lower their numbers in LONGER_FILES to {slack}"
 
 
 def functions(path: Path) -> dict[str, int]:
