@@ -49,7 +49,7 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
 }
 """By name, with the number of clients."""
 
-DEMANDED_OF: Final = revisions.RELEASED
+DEMANDED_OF: Final = revisions.FIRST
 DEMANDS: Final[dict[tuple[str, str], dict[str, float]]] = {
     ("pair", "p50 us"): {"at_most": 0.85},
     ("pair", "replicas' CPU us"): {"at_most": 0.7},

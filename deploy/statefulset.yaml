@@ -47,7 +47,7 @@ spec:
             matchLabels: {app: locks}
       containers:
         - name: replica
-          image: registry.example.org/dthreading:0.1.0
+          image: registry.example.org/dthreading:0.2.0
           command: [dthreading-server]
           args:
             - "--cluster=locks-0.locks.$(NAMESPACE).svc:7450,locks-1.locks.$(NAMESPACE).svc:7450,locks-2.locks.$(NAMESPACE).svc:7450"

@@ -335,7 +335,7 @@ class Acceptor:
         self.is_unbound = True
         if self._binding.encrypted or not self._takes_unbound:
             return Rejected(
-                "protocol", "this server takes no handshake of dthreading 0.1.0 any more: upgrade the client"
+                "protocol", "this server takes no handshake of the first release any more: upgrade the client"
             )
         secret, fields = keys.joined, (hello.role, hello.nonce, self._nonce)
         self._expected = {_unbound_mac(secret, b"connector", *fields): keys.first}

@@ -18,7 +18,7 @@ from benchmarks import demands, placing, rates, svg
 from benchmarks.__main__ import NAMES
 from benchmarks.harness import Figure, Plot, Section
 from benchmarks.placing import Placement
-from tests.released.revisions import RELEASED
+from tests.released.revisions import FIRST
 from tests.server.cluster import ROOT
 
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the benchmarks are for Linux only")
@@ -62,8 +62,8 @@ def test_the_benchmarks_of_speed_give_figures_tables_and_plots(tmp_path: Path) -
 @in_git
 def test_the_released_version_is_measured_beside_this_one() -> None:
     """Its replicas, clients and commands are its own, whatever has moved since."""
-    result = bench("--base", RELEASED, "pair", "hand-offs-8")
-    if f"{RELEASED}: fatal" in result.stderr:
+    result = bench("--base", FIRST, "pair", "hand-offs-8")
+    if f"{FIRST}: fatal" in result.stderr:
         pytest.skip(f"a shallow clone: {result.stderr.strip()}")
     assert result.returncode == 0, result.stdout + result.stderr
     assert "| pair | p50 us |" in result.stdout

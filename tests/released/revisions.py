@@ -11,12 +11,18 @@ import sys
 import tomllib
 import zipfile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 
-RELEASED: Final = "190cab75fd4ebd183b60c8db4cf3dfa4c3b0d400"
-"""What was released. Whoever wrote a program, data or a pickle with it finds that it works in every later release."""
+RELEASES: Final = {
+    "first": "190cab75fd4ebd183b60c8db4cf3dfa4c3b0d400",
+    "second": "b587be1da6f7b48b2af0b4cf4491ba73b9af2ee9",
+}
+"""Oldest first. Whoever wrote a program, data or a pickle with one finds that it works in every later one."""
+
+FIRST: Final = RELEASES["first"]
+PREVIOUS: Final = list(RELEASES.values())[-1]
 
 
 class NoSuchRevisionError(Exception):
@@ -50,5 +56,14 @@ def command(tree: Path, name: str) -> list[str]:
 
 def scripts(tree: Path) -> dict[str, str]:
     """The commands that it installs, and the function that each calls."""
-    found: dict[str, str] = tomllib.loads((tree / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
+    found: dict[str, str] = _project(tree)["scripts"]
     return found
+
+
+def version(tree: Path) -> tuple[int, ...]:
+    """Its number, as pip compares it."""
+    return tuple(int(part) for part in _project(tree)["version"].split("."))
+
+
+def _project(tree: Path) -> Any:
+    return tomllib.loads((tree / "pyproject.toml").read_text(encoding="utf-8"))["project"]

@@ -36,20 +36,20 @@ REST = """
 
 
 @pytest.fixture
-def machine(released: Path) -> Iterator[Layout]:
+def machine(first_release: Path) -> Iterator[Layout]:
     with Layout("3.11") as layout:
         layout.write({"shop/pyproject.toml": "", "shop/fill.py": LEAVE, "shop/tools/refill.py": LEAVE})
         for script in ("fill.py", "tools/refill.py"):
-            run_released(layout, released, script).ends(says=("left",))
+            run_released(layout, first_release, script).ends(says=("left",))
         end_embedded(layout.home)
         yield layout
 
 
-def run_released(layout: Layout, released: Path, script: str) -> Program:
-    return layout.run(script, within="shop", PYTHONPATH=str(released), PYTHONSAFEPATH="1")
+def run_released(layout: Layout, first_release: Path, script: str) -> Program:
+    return layout.run(script, within="shop", PYTHONPATH=str(first_release), PYTHONSAFEPATH="1")
 
 
-def test_a_project_finds_what_its_scripts_have_left(machine: Layout, released: Path) -> None:
+def test_a_project_finds_what_its_scripts_have_left(machine: Layout, first_release: Path) -> None:
     """By name and by old pickles, which mean one object; and so does an old program that goes on beside today's."""
     machine.write({
         "shop/serve.py": """
@@ -70,9 +70,9 @@ def test_a_project_finds_what_its_scripts_have_left(machine: Layout, released: P
         """,
     })  # fmt: skip
     machine.run("serve.py", within="shop").ends(says=("found",))
-    run_released(machine, released, "fill.py").ends(says=("left",))
+    run_released(machine, first_release, "fill.py").ends(says=("left",))
     end_embedded(machine.home)  # what was moved stays so, whichever version the next replica is
-    run_released(machine, released, "fill.py").ends(says=("left",))
+    run_released(machine, first_release, "fill.py").ends(says=("left",))
     end_embedded(machine.home)
     machine.write(
         {"shop/count.py": "orders = queue.Queue(name='orders of fill')\nwhile True: say(orders.get_nowait())"}
@@ -100,7 +100,7 @@ def test_where_two_scripts_had_one_name_both_stay(machine: Layout) -> None:
     machine.run("one.py", within="shop", DTHREADING_NAMESPACE=one).ends(says=("put",))
 
 
-def test_a_pickle_of_what_was_at_rest_leads_to_the_project(machine: Layout, released: Path) -> None:
+def test_a_pickle_of_what_was_at_rest_leads_to_the_project(machine: Layout, first_release: Path) -> None:
     """Nothing of such an object was kept, and yet a program that has its pickle and one that has its name share it. So
     do copies of that pickle, whichever version makes and reads them.
     """
@@ -135,16 +135,16 @@ def test_a_pickle_of_what_was_at_rest_leads_to_the_project(machine: Layout, rele
             say("excluded")
         """,
     })  # fmt: skip
-    run_released(machine, released, "rest.py").ends(says=("left",))
+    run_released(machine, first_release, "rest.py").ends(says=("left",))
     end_embedded(machine.home)
     serves = machine.run("serve.py", within="shop")
     assert serves.hears() == "excluded"
-    run_released(machine, released, "copies.py").ends(says=("excluded",))
+    run_released(machine, first_release, "copies.py").ends(says=("excluded",))
     serves.tell()
     serves.ends(says=("woken",))
 
 
-def test_while_a_released_replica_runs_its_pickles_keep_their_rule(machine: Layout, released: Path) -> None:
+def test_while_a_released_replica_runs_its_pickles_keep_their_rule(machine: Layout, first_release: Path) -> None:
     machine.write({
         "shop/rest.py": REST + "    told()\n",
         "shop/serve.py": """
@@ -156,7 +156,7 @@ def test_while_a_released_replica_runs_its_pickles_keep_their_rule(machine: Layo
                 say("shared")
         """,
     })  # fmt: skip
-    rests = run_released(machine, released, "rest.py")
+    rests = run_released(machine, first_release, "rest.py")
     assert rests.hears() == "left"
     machine.run("serve.py", within="shop").ends(says=("shared",))
     rests.tell()

@@ -44,7 +44,7 @@ RELEASED = f"""{COMMON}
 
 
 def test_released_replicas_order_what_todays_programs_put_and_released_ones_read_it(
-    released: Path, tmp_path: Path
+    first_release: Path, tmp_path: Path
 ) -> None:
     """They are sent nothing that they do not know. What a released program has put is first among its like: it ordered
     by numbers and texts alone.
@@ -57,11 +57,11 @@ def test_released_replicas_order_what_todays_programs_put_and_released_ones_read
         "        self.status = status\n"
     )
     cluster = Cluster(1, memory=True)
-    cluster.terms.environment |= revisions.environment(released)
+    cluster.terms.environment |= revisions.environment(first_release)
     with cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="items"), tmp_path) as programs:
         before = f"{COMMON}\n    ordered.put((1, day(3), 'before'))"
-        programs(before, script="before", **revisions.environment(released)).ends()
+        programs(before, script="before", **revisions.environment(first_release)).ends()
         programs(TODAY, script="program", **revisions.environment(ROOT)).ends()
-        reader = programs(RELEASED, script="program", **revisions.environment(released))
+        reader = programs(RELEASED, script="program", **revisions.environment(first_release))
         reader.hears("0.1 first", "1 2026-05-03 before", "1 2026-05-01 a", "1 2026-05-02 b", "2 x")
         reader.ends(says=("True no 404 KeyError('key')", "True True"))

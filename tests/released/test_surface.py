@@ -5,6 +5,7 @@ options, settings, limits. Compared by what both versions say of themselves, so 
 
 from __future__ import annotations
 
+import functools
 import json
 import subprocess
 import sys
@@ -22,8 +23,14 @@ IMPORTED = (
     "dthreading",
     "dthreading.queue",
     "dthreading.errors",
+    "dthreading.objects",
+    "dthreading.objects.ready",
+    "dthreading.testing.groups",
     "dthreading.testing.history",
     "dthreading.testing.local",
+    "dthreading.testing.machines",
+    "dthreading.testing.nemesis",
+    "dthreading.testing.resource",
     "dthreading.wire.limits",
     "dthreading.wire.values",
     "replicas.cli",
@@ -33,10 +40,13 @@ IMPORTED = (
 Surface = dict[str, dict[str, Any]]
 
 
+@functools.cache
 def surface(tree: Path) -> Surface:
     """What the code in `tree` says of itself; see surface.py."""
     commands = [f"{name}={place}" for name, place in revisions.scripts(tree).items()]
-    asked = [sys.executable, Path(__file__).with_name("surface.py"), *IMPORTED, "--", *commands]
+    places = {module: tree / module.replace(".", "/") for module in IMPORTED}
+    modules = [module for module, place in places.items() if place.is_dir() or place.with_suffix(".py").exists()]
+    asked = [sys.executable, Path(__file__).with_name("surface.py"), *modules, "--", *commands]
     answer = subprocess.run(asked, env=revisions.environment(tree), capture_output=True, text=True, check=False)
     assert answer.returncode == 0, answer.stderr
     said: Surface = json.loads(answer.stdout)
@@ -57,6 +67,20 @@ def test_all_names_and_options_are_there_and_take_what_they_took(before: Surface
     """Whatever a program calls, catches or reads, and whatever is typed or stands in a unit file."""
     assert {"dthreading.Lock.acquire", "dthreading-server --data-dir", "dthreading members replace"} <= set(before)
     assert not list(missed(before, today))
+
+
+def test_an_interface_that_has_grown_has_a_new_number(previous_release: Path, today: Surface) -> None:
+    """Else `pip install --upgrade` does nothing, and nobody can ask for the version that has what he needs."""
+    then, now = revisions.version(previous_release), revisions.version(ROOT)
+    assert now >= then
+    grown = list(missed(today, surface(previous_release)))  # what somebody would miss who went back
+    assert now[:2] > then[:2] or not grown, "raise the minor version"
+
+
+def test_growth_is_seen(first_release: Path, today: Surface) -> None:
+    """The two releases that call themselves 0.1.0 would not have passed."""
+    grown = set(missed(today, surface(first_release)))
+    assert {"dthreading backup is gone", "dthreading-server --domain is gone", "dthreading.NotAllowed is gone"} <= grown
 
 
 def test_each_class_is_found_where_pickles_and_filters_look_for_it(before: Surface) -> None:

@@ -286,10 +286,10 @@ def test_programs_of_both_versions_are_busy_while_a_group_is_upgraded(released: 
 
 
 def test_operators_of_today_ask_and_take_in_a_group_of_both_versions(
-    released: Path, start: Callable[[Cluster, Path], Programs]
+    first_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
     """A released program is not asked what it does not know, and loses a lock on released replicas as on today's."""
-    with group(released, 3) as cluster:
+    with group(first_release, 3) as cluster:
         first, second, _ = cluster.nodes
         upgraded(cluster, first)
         upgraded(cluster, second)
@@ -304,7 +304,7 @@ def test_operators_of_today_ask_and_take_in_a_group_of_both_versions(
             except RuntimeError as error:
                 say(error)
         """
-        holder = start(cluster, released)(program)
+        holder = start(cluster, first_release)(program)
         holder.hears("holds")
         assert "  where it stands it does not say" in typed(cluster, ROOT, "why", "lock")
         assert "took RLock 'lock'" in typed(cluster, ROOT, "release", "--force", "lock")

@@ -143,7 +143,7 @@ def test_another_package_named_replicas_is_named() -> None:
         "from replicas.daemon import distribution;"
         "distribution.version = lambda: '0.1.0'; sys.exit(cli.main([]))"
     )
-    for version in ("'0.2.0'", "None"):
+    for version in ("'9.9.9'", "None"):
         result = run(["-c", program.format(version)], {})
         refused(result, 2, str(ROOT / "replicas" / "__init__.py"))
         assert version.strip("'") in result.stderr
@@ -152,6 +152,7 @@ def test_another_package_named_replicas_is_named() -> None:
 def test_the_version_is_the_same_wherever_it_is_written() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert replicas.__version__ == dthreading.__version__ == project["version"]
+    assert f"/dthreading:{project['version']}\n" in (ROOT / "deploy" / "statefulset.yaml").read_text()
 
 
 def test_version_and_help() -> None:

@@ -89,7 +89,7 @@ OPTIONS: Final = (
     Option("config", _T, "FILE", "a TOML file with the same names as these options", in_file=False),
     Option(
         "refuse-old-clients", _F, "",
-        "refuse programs and replicas of dthreading 0.1.0, which do not notice who stands in between",
+        "refuse programs and replicas of the first release, which do not notice who stands in between",
     ),
     Option("secret-file", _T, "FILE", "the secret that clients and replicas share; made when it is not there"),
     Option("lease", _N, "SECONDS", f"automatic objects outlive their last user so long (default {LEASE_S:g})"),

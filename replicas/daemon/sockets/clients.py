@@ -337,7 +337,7 @@ class _Accepted(Connection):
         else:
             self.got = self._from_operator
             if acceptor.is_unbound:
-                clients.tell_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of version 0.1.0")
+                clients.tell_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
         clients.authenticated(self)
         if role is Role.CLIENT and acceptor.rights.namespaces:
             clients.host.client_may(self.number, acceptor.rights)
@@ -349,7 +349,7 @@ class _Accepted(Connection):
         self.got = self._from_client
         message = decode(body)
         label = message.label if isinstance(message, Open) else "a program that was here before"
-        self._clients.tell_old(self, f"{label!a}, which uses version 0.1.0")
+        self._clients.tell_old(self, f"{label!a}, which uses the first release")
         self._from_client(body)
 
     def _from_client(self, body: bytes) -> None:
