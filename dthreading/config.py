@@ -67,7 +67,7 @@ SETTINGS: Final = (
     ),
     Setting(
         "nameservers", "DTHREADING_NAMESERVERS", "address or address:port,...", "those of the system",
-        "Who is asked for a name without a port.",
+        "Who is asked for the names of servers.",
     ),
     Setting(
         "namespace", "DTHREADING_NAMESPACE", "text", '"" with servers; the project or file without',
@@ -171,7 +171,7 @@ def configure(
 
     Args:
         servers: "host:port,host:port", a list of those, "unix:/path", or a DNS name for the whole group.
-        nameservers: "address:port,address", or a list of those: who is asked for that name, in place of the system's.
+        nameservers: "address:port,address", or a list of those: who is asked for their names, before the system.
         namespace: names are shared within it only.
         lease: seconds after which the group gives away what a silent client held.
         patience: seconds that a timed acquire waits beyond its timeout when nobody answers.

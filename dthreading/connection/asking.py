@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading.connection import embedded, resolve
 from dthreading.connection.proving import read_identity, read_spare, wants_certificate
-from dthreading.errors import DThreadingError, GroupUnreachable, NotAuthenticated, ProtocolError
+from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed, NotAuthenticated, ProtocolError
 from dthreading.wire.auth import Binding, Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
@@ -123,11 +123,15 @@ def _reach(settings: Settings, server: str, speak: Callable[[Endpoint, Identity 
     """The one way to a replica, so that no way leaves out a check."""
     if settings.embedded:
         embedded.guard(server)
-    *others, last = resolve.endpoints(server)
-    for endpoint in others:
-        with contextlib.suppress(ConnectionError, TimeoutError):  # `localhost` may be two addresses, and one in use
+    troubles: list[OSError] = []
+    for endpoint in resolve.endpoints(server):
+        try:
             return _reach_there(settings, endpoint, speak)
-    return _reach_there(settings, last, speak)
+        except (NotAuthenticated, NotAllowed):
+            raise
+        except OSError as error:  # a host may have two addresses, and one in use or within reach
+            troubles.append(error)
+    raise troubles[0]
 
 
 def _reach_there(settings: Settings, endpoint: Endpoint, speak: Callable[[Endpoint, Identity | None], T]) -> T:

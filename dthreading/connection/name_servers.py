@@ -1,115 +1,137 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What name servers say of a group's name: SRV records, and the addresses behind them. The only user of dnspython.
+"""What name servers say: the SRV records of a group's name, and addresses. The only user of dnspython.
+
+The system has no call for SRV records, so they are asked for here by the rules of resolv.conf(5). dnspython's own
+resolver gives up at the first name of the search list that fails, and waits anew for a dead server at each question.
 
 May block for seconds, so it is never called by a thread that others wait for.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+import os
+import socket
+from typing import Any, Final, NamedTuple
 
-from dthreading import config
-from dthreading.errors import GroupUnreachable
-from dthreading.wire.loading import loading
-from dthreading.wire.text import is_numeric
+import dns.exception
+import dns.message
+import dns.query
+import dns.rcode
 
-if TYPE_CHECKING:
-    from dns.resolver import Answer, Resolver
+from dthreading.wire.text import family_of, is_numeric, rows_of
 
-__all__ = ["Service", "services"]
+__all__ = ["NameServers", "Service"]
 
 SERVICE: Final = "_dthreading._tcp"
 """What stands before a domain in the SRV records of a group."""
 
-DEFAULT_PORT: Final = 7450
-"""Where replicas listen if nobody says otherwise."""
+RESOLV_CONF: Final = "/etc/resolv.conf"
 
-LIFETIME_S: Final = 5.0
-"""How long one question may take in all, over all name servers."""
+PORT: Final = 53
 
+ATTEMPTS: Final = 2
+"""How often a name server may be silent before it is asked no more: a packet may get lost."""
 
-TRY_S: Final = 0.6
-"""How long one name server of the settings may take before the next is asked: three of them within the time that a
-client waits for a look-up (see `finding`). They may be replicas, of which one is down."""
+SYSTEM_TRY_S: Final = 2.0
+"""How long a name server of the system may take, which may have to ask others."""
+
+CHOSEN_TRY_S: Final = 0.6
+"""The same for one of the settings: three of them within the time that a client waits for a look-up (see `finding`).
+They may be replicas, of which one is down."""
 
 
 class Service(NamedTuple):
     """Where one replica listens."""
 
     host: str
+    """A whole name, with its final dot."""
     port: int
-    addresses: tuple[str, ...] = ()
-    """Those of the host that the same name servers know; (): the system is to be asked."""
+    lives_s: float
+    """How long that may be believed."""
 
 
-def services(domain: str) -> tuple[list[Service], float]:
-    """The replicas of that name in the order to try, and how many seconds that may be believed. Without SRV records the
-    name itself is that of all replicas.
+class NameServers:
+    """Those of one look-up. The system's are read anew for each, since a laptop travels.
 
-    Raises:
-        GroupUnreachable: nobody could be asked, or there is no such name.
+    Args:
+        chosen: by the settings, in place of the system's.
 
     """
-    try:
-        with loading():
-            import dns.exception  # noqa: PLC0415 - 150 ms that only a DNS name is worth
-            import dns.resolver  # noqa: PLC0415
-    except ImportError:
-        raise GroupUnreachable(
-            f"the servers are given as the DNS name {domain!r}, which needs dnspython: pip install 'dthreading[dns]',"
-            " or give host:port"
-        ) from None
-    # A new one: dnspython's own reads once a process which name servers the system asks, and a laptop travels.
-    resolver = _resolver()
-    try:
-        answer = resolver.resolve(f"{SERVICE}.{domain}", "SRV", lifetime=LIFETIME_S)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        return [Service(domain, DEFAULT_PORT, _addresses(resolver, domain))], 0.0
-    except dns.exception.DNSException as error:
-        raise GroupUnreachable(f"no SRV records {SERVICE}.{domain}: {error}") from None
-    records = sorted(answer, key=lambda record: (record.priority, -record.weight))
-    found = []
-    for record in records:
-        host = record.target.to_text(omit_final_dot=True)
-        found.append(Service(host, record.port, _told(answer, host) or _addresses(resolver, host)))
-    return found, float(answer.rrset.ttl if answer.rrset is not None else 0)
 
+    def __init__(self, chosen: tuple[tuple[str, int], ...]) -> None:
+        system, self._search, self._ndots = _resolv_conf()
+        self._servers = list(chosen or system) * ATTEMPTS
+        self._try_s = CHOSEN_TRY_S if chosen else SYSTEM_TRY_S
+        self.trouble = ""
+        """Why the last question that failed did so."""
 
-def _resolver() -> Resolver:
-    import dns.nameserver  # noqa: PLC0415
-    import dns.resolver  # noqa: PLC0415
+    def services(self, domain: str) -> list[Service]:
+        """The replicas of that name in the order to try; none where no SRV records are to be had."""
+        for name in self._whole(domain):
+            if found := self._ask(f"{SERVICE}.{name}", "SRV"):
+                records = sorted(found, key=lambda record: (record.priority, -record.weight))
+                return [Service(record.target.to_text(), record.port, found.ttl) for record in records]
+        return []
 
-    chosen = config.current().nameservers
-    resolver = dns.resolver.Resolver(configure=not chosen)
-    if chosen:
-        resolver.timeout = TRY_S
-        resolver.nameservers = [dns.nameserver.Do53Nameserver(host, port) for host, port in chosen]
-    return resolver
+    def addresses(self, host: str) -> list[str]:
+        """All of that host. (Those that come along with SRV records may be some of them only.)"""
+        for name in self._whole(host):
+            if found := [record.address for kind in ("A", "AAAA") for record in self._ask(name, kind) or ()]:
+                return found
+        return []
 
+    def _whole(self, name: str) -> list[str]:
+        """What the name may mean, in the system's order."""
+        if name.endswith("."):
+            return [name]
+        searched = [f"{name}.{domain}." for domain in self._search]
+        return [f"{name}.", *searched] if name.count(".") >= self._ndots else [*searched, f"{name}."]
 
-def _told(answer: Answer, host: str) -> tuple[str, ...]:
-    """The addresses that came along."""
-    import dns.name  # noqa: PLC0415
-    import dns.rdatatype  # noqa: PLC0415
-
-    name = dns.name.from_text(host)
-    kinds = {dns.rdatatype.A, dns.rdatatype.AAAA}
-    more = [records for records in answer.response.additional if records.name == name and records.rdtype in kinds]
-    return tuple(record.address for records in more for record in records)
-
-
-def _addresses(resolver: Resolver, host: str) -> tuple[str, ...]:
-    """What the name servers of the settings know of that host. Those of the system are asked by the system, which has
-    files of its own, too.
-    """
-    if not config.current().nameservers or is_numeric(host):
-        return ()
-    import dns.exception  # noqa: PLC0415
-
-    found: list[str] = []
-    for kind in ("A", "AAAA"):
+    def _ask(self, name: str, kind: str) -> Any:
+        """The records, from the first name server that knows whether there are any; else None."""
         try:
-            found += [record.address for record in resolver.resolve(host, kind, lifetime=LIFETIME_S)]
-        except dns.exception.DNSException:
-            continue
-    return tuple(found)
+            question = dns.message.make_query(name, kind)
+        except (dns.exception.DNSException, UnicodeError):  # too long, say, which the system will say as well
+            return None
+        for host, port in list(self._servers):
+            try:
+                reply = self._exchange(question, host, port)
+                if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
+                    return reply.resolve_chaining().answer
+                why = dns.rcode.to_text(reply.rcode())
+            except (OSError, EOFError, dns.exception.DNSException) as error:
+                self._servers.remove((host, port))
+                why = getattr(error, "strerror", None) or str(error)
+            self.trouble = f"asking the name server {host} for {name} failed: {why}"
+        return None
+
+    def _exchange(self, question: dns.message.Message, host: str, port: int) -> Any:
+        with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
+            udp.settimeout(self._try_s)
+            # Connected, so that a port where nobody listens is known at once. The system reads a `%eth0`.
+            udp.connect(socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0][4])
+            udp.send(question.to_wire())
+            try:
+                reply = dns.message.from_wire(udp.recv(65535), raise_on_truncation=True)
+            except dns.message.Truncated:
+                return dns.query.tcp(question, host, self._try_s, port)
+        if not question.is_response(reply):
+            raise dns.query.BadResponse
+        return reply
+
+
+def _resolv_conf() -> tuple[list[tuple[str, int]], list[str], int]:
+    """The system's name servers, its search list, and the dots from which on a name is first tried as it is."""
+    servers, search, ndots = [], [socket.gethostname().partition(".")[2]], 1
+    rows = [*rows_of(RESOLV_CONF), ["options", *os.environ.get("RES_OPTIONS", "").split()]]
+    for word, *values in rows:
+        if word == "nameserver" and values and is_numeric(values[0]):
+            servers.append((values[0], PORT))
+        elif word in {"search", "domain"}:
+            search = values
+        elif word == "options":
+            for option, _, number in (value.partition(":") for value in values):
+                if option == "ndots" and number.isdecimal():
+                    ndots = int(number)
+    search = os.environ.get("LOCALDOMAIN", " ".join(search)).split()
+    return servers or [("127.0.0.1", PORT)], [domain.strip(".") for domain in search if domain.strip(".")], ndots

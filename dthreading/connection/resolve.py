@@ -1,23 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
 """From what `servers` says to addresses that a socket takes: host:port, unix:/path, or a DNS name for the whole group.
 
-The only place that looks names up, a group's by way of `name_servers`. It blocks, so no thread that others wait for
-calls it. Names are looked up anew on each round of connecting: an address that has moved must not be remembered for
-ever.
+The only place that looks names up. A group's name stands for the targets of its SRV records, or else for a host. A
+host's addresses are those of the system's files, else of the name servers that the settings name, else what the system
+finds.
+
+It blocks, so no thread that others wait for calls it. Names are looked up anew on each round of connecting: an address
+that has moved must not be remembered for ever.
 """
 
 import socket
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from dthreading import config
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.auth import is_loopback
 from dthreading.wire.loading import loading
-from dthreading.wire.text import family_of
+from dthreading.wire.text import family_of, is_numeric, rows_of
+
+if TYPE_CHECKING:
+    from dthreading.connection.name_servers import NameServers
 
 __all__ = ["LOOPBACK", "Endpoint", "each", "endpoints", "numeric"]
 
 LOOPBACK: Final = ("127.0.0.1", "::1")
+
+DEFAULT_PORT: Final = 7450
+"""Where replicas listen if nobody says otherwise."""
+
+HOSTS: Final = "/etc/hosts"
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | str
 
@@ -37,6 +49,8 @@ class Endpoint(NamedTuple):
     """The name or address that was meant, which a certificate has to name."""
     lives_s: float = 0.0
     """How long it is that of a group's name, as a name server says; 0: none does."""
+    target: str = ""
+    """`host:port` of the SRV record that it was found by."""
 
     @property
     def guarded(self) -> bool:
@@ -76,49 +90,82 @@ def endpoints(server: str) -> list[Endpoint]:
         return [known]
     host, colon, port = server.rpartition(":")
     if colon:
-        return _look_up(host, int(port))
-    found: list[Endpoint] = []
-    trouble: GroupUnreachable | None = None
-    with loading():
-        from dthreading.connection import name_servers  # noqa: PLC0415 - most servers have an address
-    known_hosts, lives_s = name_servers.services(server)
-    for service in known_hosts:
+        return _of_host(host, int(port), _name_servers() if config.current().nameservers else None)
+    return _of_group(server)
+
+
+def each(servers: Iterable[str]) -> Iterator[str]:
+    """The replicas one by one, to be asked each for itself: a group's name stands for several. May block."""
+    for server in servers:
         try:
-            for address in service.addresses or (service.host,):
-                found += [
-                    endpoint._replace(host=service.host, lives_s=lives_s)
-                    for endpoint in _look_up(address, service.port)
-                ]
+            found = [] if ":" in server else _of_group(server)
+        except GroupUnreachable:
+            found = []  # whoever asks it hears why
+        # The target of an SRV record is one replica, however many addresses it has, and its certificate names it.
+        yield from dict.fromkeys(endpoint.target or endpoint.name for endpoint in found) or [server]
+
+
+def _of_group(domain: str) -> list[Endpoint]:
+    asked = _name_servers()
+    if asked is None:
+        raise GroupUnreachable(
+            f"the servers are given as the DNS name {domain!r}, which needs dnspython: pip install 'dthreading[dns]',"
+            " or give host:port"
+        )
+    services = asked.services(domain)
+    if not services:
+        try:
+            return _of_host(domain, DEFAULT_PORT, asked if config.current().nameservers else None)
+        except GroupUnreachable as error:
+            raise GroupUnreachable(f"{error}; and {asked.trouble or 'the name has no SRV records'}") from None
+    found: list[Endpoint] = []
+    trouble = GroupUnreachable(f"the SRV record of {domain} says that no group is there")
+    for host, port, lives_s in services:
+        try:
+            known = _of_host(host, port, asked) if host != "." else []
         except GroupUnreachable as error:  # the records of a machine that is gone go last, and not together
             trouble = error
-    if trouble is not None and not found:
+        else:
+            found += [endpoint._replace(lives_s=lives_s, target=f"{host}:{port}") for endpoint in known]
+    if not found:
         raise trouble
     return found
 
 
-def _look_up(host: str, port: int) -> list[Endpoint]:
+def _of_host(host: str, port: int, asked: "NameServers | None") -> list[Endpoint]:
+    """`asked`: who is asked before the system is."""
+    bare = host.removesuffix(".")
+    if is_numeric(bare) or bare == "localhost" or _is_listed(bare):
+        places = [bare]  # the system's files know no final dot, and with one its search list is left out
+    else:
+        places = (asked.addresses(host) if asked else []) or [host]
+    return [endpoint._replace(host=bare) for place in places for endpoint in _ask_system(place, port)]
+
+
+def _is_listed(host: str) -> bool:
+    return any(host.lower() in map(str.lower, names) for _, *names in rows_of(HOSTS))
+
+
+def _ask_system(host: str, port: int) -> list[Endpoint]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except OSError as error:
+    except (OSError, UnicodeError) as error:
         if host == "localhost":  # a container without /etc/hosts: the name means this machine all the same
-            return [endpoint for address in LOOPBACK for endpoint in _look_up(address, port)]
-        raise GroupUnreachable(f"no address for the server {host}:{port}: {error.strerror or error}") from None
+            return [endpoint for address in LOOPBACK for endpoint in _ask_system(address, port)]
+        why = error.strerror or error if isinstance(error, OSError) else "a part of the name is empty or too long"
+        raise GroupUnreachable(f"no address for the server {host}:{port}: {why}") from None
     known: list[Endpoint] = []
     for family, _, _, _, address in found:
         numeric_host = f"[{address[0]}]" if ":" in str(address[0]) else address[0]
-        known.append(Endpoint(f"{numeric_host}:{port}", family, address, host=host))  # type: ignore[arg-type]
+        known.append(Endpoint(f"{numeric_host}:{port}", family, address))  # type: ignore[arg-type]
     return known
 
 
-def each(servers: Iterable[str]) -> Iterator[str]:
-    """The replicas one by one, to be asked each for itself: a name with SRV records stands for several. May block."""
-    for server in servers:
-        if ":" in server:
-            yield server
-            continue
-        try:
-            found = endpoints(server)
-        except GroupUnreachable:
-            yield server  # whoever asks it hears why
-        else:
-            yield from (endpoint.name for endpoint in found)
+def _name_servers() -> "NameServers | None":
+    """None: dnspython is not installed."""
+    try:
+        with loading():
+            from dthreading.connection.name_servers import NameServers  # noqa: PLC0415 - 150 ms that few need
+    except ImportError:
+        return None
+    return NameServers(config.current().nameservers)

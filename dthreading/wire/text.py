@@ -10,7 +10,7 @@ import os
 import socket
 from typing import Final
 
-__all__ = ["absolute", "family_of", "is_numeric", "path_meant", "text_of"]
+__all__ = ["absolute", "family_of", "is_numeric", "path_meant", "rows_of", "text_of"]
 
 MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
@@ -34,6 +34,16 @@ def text_of(data: bytes, errors: str = "strict") -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not saved in UTF-8 (line {line}): save it as that") from None
+
+
+def rows_of(path: str) -> list[list[str]]:
+    """The words of each line of a file of the system's, without comments; none where it cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            lines = file.read().decode(errors="replace").splitlines()
+    except OSError:
+        return []
+    return [words for line in lines if (words := line.partition("#")[0].split())]
 
 
 def absolute(path: str) -> str:

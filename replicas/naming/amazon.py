@@ -3,30 +3,28 @@
 
 One batch of changes takes out exactly what was found and puts in what is wanted instead. Amazon refuses all of it when
 something is different by then, so a leader that was replaced meanwhile cannot undo what its successor wrote.
+
+What Amazon has is compared as text and given back as it came: other people's records may look like anything.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+import re
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import dns.name
-import dns.rdata
-import dns.rdataclass
-from dns.rdatatype import RdataType
 
 from dthreading.wire.groups import descends
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dns.name import Name
-
     from replicas.naming.view import View
     from replicas.naming.zone import Zone
 
 __all__ = ["NotOurs", "connect", "keep"]
 
-KINDS: Final[tuple[RdataType, ...]] = (RdataType.A, RdataType.AAAA, RdataType.SRV, RdataType.TXT)
+KINDS: Final = ("A", "AAAA", "SRV", "TXT")
 """Whose name servers are asked, and who answers for the zone, is Amazon's business."""
 
 ATTEMPTS: Final = 8
@@ -34,19 +32,20 @@ ATTEMPTS: Final = 8
 
 TIMEOUT_S: Final = 20.0
 
+GROUP: Final = re.compile(r'"group=([0-9a-f.]+) epoch=([0-9]+)"')
+REPLICA: Final = re.compile(r'"replica=([0-9]+) address=.+"')
+"""The TXT records that a group writes (see `zone`). They tell which of the other records are its own."""
+
 
 class NotOurs(Exception):
     """The records cannot be kept until somebody changes something; the text is a sentence for the operator."""
 
 
-Key: TypeAlias = "tuple[Name, RdataType]"
+Key: TypeAlias = tuple[str, str]
+"""A name and a type."""
 
-
-class Records(NamedTuple):
-    """Those of one name and type."""
-
-    lives_s: int
-    values: frozenset[str]
+Entry: TypeAlias = dict[str, Any]
+"""The records of a key, as Amazon writes them."""
 
 
 def connect() -> Any:
@@ -76,23 +75,27 @@ def keep(amazon: Any, hosted: str, zone: Zone, view: View) -> int:
 
     """
     place = _id_of(amazon, hosted)
-    found = dict(_found(amazon, place, zone.domain))
-    wanted: dict[Key, Records] = {
-        (name, kind): Records(records[kind].ttl, frozenset(record.to_text() for record in records[kind]))
-        for name, records in zone.names.items()
-        for kind in KINDS
-        if kind in records
+    domain = zone.domain.to_text().lower()
+    text = (domain, "TXT")
+    there = {(entry["Name"].lower(), entry["Type"]): entry for entry in _listed(amazon, place, domain)}
+    wanted = {
+        (name.to_text().lower(), kind.name): _entry(name.to_text(), kind.name, records.ttl, set(map(str, records)))
+        for name, kinds in zone.names.items()
+        for kind, records in kinds.items()
+        if kind.name in KINDS
     }
-    text = (zone.domain, RdataType.TXT)
-    others = _others_texts(found, text, view)
-    if others is None:  # a newer view than ours is there
+    texts = _values(there.get(text))
+    if _is_outdated(view, domain, texts):
         return 0
-    wanted[text] = wanted[text]._replace(values=wanted[text].values | others)
+    found = _ours(there, wanted, domain)
+    if others := {value for value in texts if not GROUP.fullmatch(value) and not REPLICA.fullmatch(value)}:
+        wanted[text] = _entry(*text, found[text]["TTL"], _values(wanted[text]) | others)
     changes = []
     for key in sorted(found.keys() | wanted.keys()):
-        if found.get(key) != wanted.get(key):
-            changes += [_change("DELETE", key, found[key])] if key in found else []
-            changes += [_change("CREATE", key, wanted[key])] if key in wanted else []
+        old, new = found.get(key, {}), wanted.get(key, {})
+        if (old.get("TTL"), _values(old)) != (new.get("TTL"), _values(new)):
+            changes += [_change("DELETE", old)] if key in found else []
+            changes += [_change("CREATE", new)] if key in wanted else []
     if changes:
         amazon.change_resource_record_sets(HostedZoneId=place, ChangeBatch={"Changes": changes})
     return len(changes)
@@ -101,9 +104,9 @@ def keep(amazon: Any, hosted: str, zone: Zone, view: View) -> int:
 def _id_of(amazon: Any, hosted: str) -> str:
     if "." not in hosted:
         return hosted
-    name = dns.name.from_text(hosted)
-    zones = amazon.list_hosted_zones_by_name(DNSName=name.to_text())["HostedZones"]
-    ids = [zone["Id"].rpartition("/")[2] for zone in zones if dns.name.from_text(zone["Name"]) == name]
+    name = dns.name.from_text(hosted).to_text().lower()
+    zones = amazon.list_hosted_zones_by_name(DNSName=name)["HostedZones"]
+    ids = [zone["Id"].rpartition("/")[2] for zone in zones if zone["Name"].lower() == name]
     if not ids:
         raise NotOurs(f"Route 53 has no hosted zone {hosted}")
     if len(ids) > 1:  # a public one and a private one, say
@@ -111,65 +114,71 @@ def _id_of(amazon: Any, hosted: str) -> str:
     return str(ids[0])
 
 
-def _found(amazon: Any, place: str, domain: Name) -> Iterator[tuple[Key, Records]]:
+def _listed(amazon: Any, place: str, domain: str) -> Iterator[Entry]:
     """The records of the domain and of all names below it, which follow it there."""
-    start: dict[str, str] = {"StartRecordName": domain.to_text()}
+    start = {"StartRecordName": domain}
     while start:
         page = amazon.list_resource_record_sets(HostedZoneId=place, **start)
         for entry in page["ResourceRecordSets"]:
-            name, kind = dns.name.from_text(entry["Name"]), RdataType.make(entry["Type"])
-            if not name.is_subdomain(domain):
+            if not f".{entry['Name']}".lower().endswith(f".{domain}"):
                 return
-            if kind not in KINDS or not _may_be_ours(name, domain):
-                continue
-            if "ResourceRecords" not in entry or "SetIdentifier" in entry:
-                raise NotOurs(
-                    f"{name} has records in Route 53 that point elsewhere: take them out, or another --domain"
-                )
-            values = frozenset(_plain(kind, record["Value"]) for record in entry["ResourceRecords"])
-            yield (name, kind), Records(entry["TTL"], values)
-        more = {"StartRecordName": "NextRecordName", "StartRecordType": "NextRecordType"}
-        start = {ours: page[theirs] for ours, theirs in more.items()} if page["IsTruncated"] else {}
+            yield entry
+        parts = [part for part in ("Name", "Type", "Identifier") if f"NextRecord{part}" in page]
+        start = {f"StartRecord{part}": page[f"NextRecord{part}"] for part in parts} if page["IsTruncated"] else {}
 
 
-def _may_be_ours(name: Name, domain: Name) -> bool:
-    """Others may have names below the domain, too."""
-    first = name.relativize(domain).to_text()
-    return first in {"@", "_dthreading._tcp"} or (first.startswith("replica-") and first[8:].isdecimal())
-
-
-def _plain(kind: RdataType, value: str) -> str:
-    """As dnspython writes it."""
-    return dns.rdata.from_text(dns.rdataclass.IN, kind, value).to_text()
-
-
-def _others_texts(found: dict[Key, Records], text: Key, view: View) -> frozenset[str] | None:
-    """What else than ours stands in the TXT records of the domain, which stays; None: a newer view of our group.
+def _is_outdated(view: View, domain: str, texts: set[str]) -> bool:
+    """Whether a newer view of our group is there.
 
     Raises:
-        NotOurs: the records are of another group, or of nobody's.
+        NotOurs: the records are of another group.
 
     """
-    texts = found[text].values if text in found else frozenset[str]()
-    ours = {value for value in texts if value.startswith(('"group=', '"replica='))}
-    owner = next((value.strip('"').split() for value in ours if value.startswith('"group=')), None)
-    if owner is None:
-        if found.keys() - {text}:
-            raise NotOurs(f"{text[0]} has records in Route 53 that no group made: take them out, or another --domain")
-    else:
-        group, epoch = (word.partition("=")[2] for word in owner)
+    for group, epoch in (owner.groups() for value in texts if (owner := GROUP.fullmatch(value))):
         if group != view.group and not descends(view.group, group):
             raise NotOurs(
-                f"{text[0]} is the name of the group {group} in Route 53, and this one is {view.group}: take its"
+                f"{domain} is the name of the group {group} in Route 53, and this one is {view.group}: take its"
                 " records out if it is no more"
             )
         if group == view.group and int(epoch) > view.epoch:
-            return None
-    return texts - ours
+            return True
+    return False
 
 
-def _change(action: str, key: Key, records: Records) -> dict[str, Any]:
-    name, kind = key
-    values = [{"Value": value} for value in sorted(records.values)]
-    entry = {"Name": name.to_text(), "Type": kind.name, "TTL": records.lives_s, "ResourceRecords": values}
+def _ours(there: dict[Key, Entry], wanted: dict[Key, Entry], domain: str) -> dict[Key, Entry]:
+    """What the group has written, and the TXT records of the domain, which it shares.
+
+    Raises:
+        NotOurs: somebody else's stand where ours are wanted.
+
+    """
+    text, service = (domain, "TXT"), (f"_dthreading._tcp.{domain}", "SRV")
+    texts, keys = _values(there.get(text)), {text}
+    if any(map(GROUP.fullmatch, texts)):
+        named = {f"replica-{member[1]}.{domain}" for value in texts if (member := REPLICA.fullmatch(value))}
+        # A member with a full name of its own has none here.
+        used = {value.split()[-1] for value in _values(there.get(service))} | {name for name, _ in wanted}
+        keys |= {service, *((name, kind) for name in (domain, *named & used) for kind in ("A", "AAAA"))}
+    ours = {}
+    names = {name for name, _ in wanted}
+    for (name, kind), entry in there.items():
+        if (name, kind) in keys and "ResourceRecords" in entry and "SetIdentifier" not in entry:
+            ours[name, kind] = entry
+        elif (name, kind) in wanted or (name in names and kind in {"A", "AAAA", "CNAME"}):
+            raise NotOurs(
+                f"{name} has {kind} records in Route 53 that no group made: take them out, or another --domain"
+            )
+    return ours
+
+
+def _values(entry: Entry | None) -> set[str]:
+    return {record["Value"] for record in (entry or {}).get("ResourceRecords", ())}
+
+
+def _entry(name: str, kind: str, lives_s: int, values: set[str]) -> Entry:
+    records = [{"Value": value} for value in sorted(values)]
+    return {"Name": name, "Type": kind, "TTL": lives_s, "ResourceRecords": records}
+
+
+def _change(action: str, entry: Entry) -> dict[str, Any]:
     return {"Action": action, "ResourceRecordSet": entry}

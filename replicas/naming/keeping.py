@@ -64,6 +64,7 @@ class Keeping:
                     if count:
                         log.info("Route 53 has the members of epoch %d now", wanted[1].epoch)
                 except Exception as error:  # noqa: BLE001 - whatever it is, it is said and tried again
+                    client = None  # which has looked for credentials once, and they may have come since
                     pause_s = again_s = min(2 * again_s, AGAIN_MAX_S)
                     log.warning("the records in Route 53 are not kept: %s; again in %g s", error, again_s)
             with contextlib.suppress(TimeoutError):

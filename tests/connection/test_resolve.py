@@ -18,10 +18,11 @@ import pytest
 from dthreading.config import Settings
 from dthreading.connection import name_servers, resolve
 from dthreading.connection.finding import Finder
-from dthreading.connection.name_servers import Service
+from dthreading.connection.name_servers import NameServers, Service
 from dthreading.connection.resolve import Endpoint
 from dthreading.errors import GroupUnreachable, NotAuthenticated
 from dthreading.wire.keys import Key
+from dthreading.wire.text import rows_of
 from tests.connection.name_server import name_server, records
 
 
@@ -81,7 +82,28 @@ def test_a_host_name_is_looked_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def serve(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
+def etc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """The folder with `hosts` and `resolv.conf` of a system that knows its files, and asks nobody."""
+    real = socket.getaddrinfo
+
+    def look_up(host: str, *arguments: Any, **more: Any) -> Any:
+        host.encode("idna")
+        listed = {name: address for address, *names in rows_of(resolve.HOSTS) for name in names}
+        return real(listed.get(host, host), *arguments, **more, flags=socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(socket, "gethostname", lambda: "here")
+    monkeypatch.setattr(resolve, "HOSTS", str(tmp_path / "hosts"))
+    monkeypatch.setattr(name_servers, "RESOLV_CONF", str(tmp_path / "resolv.conf"))
+    for variable in ("LOCALDOMAIN", "RES_OPTIONS"):
+        monkeypatch.delenv(variable, raising=False)
+    for patience in ("CHOSEN_TRY_S", "SYSTEM_TRY_S"):
+        monkeypatch.setattr(name_servers, patience, 60.0)
+    return tmp_path
+
+
+@pytest.fixture
+def serve(monkeypatch: pytest.MonkeyPatch, etc: Path) -> Iterator[Callable[..., None]]:
     """From now on these are the records of locks.example.org."""
     answers = [records("locks.example.org")]
 
@@ -120,12 +142,108 @@ def test_without_srv_records_a_name_is_that_of_all_replicas(serve: Callable[...,
 
 
 def test_a_name_server_that_refuses_is_said(serve: Callable[..., None]) -> None:
-    with pytest.raises(GroupUnreachable, match=r"no SRV records _dthreading\._tcp\.example\.com: "):
+    with pytest.raises(GroupUnreachable, match=r"for example\.com\. failed: REFUSED"):
         resolve.endpoints("example.com")
 
 
+@pytest.mark.parametrize(
+    ("name", "written", "environment"),
+    [
+        ("locks", "search example.com example.org", {}),
+        ("locks.example", "search com org.\noptions timeout:1 ndots:5", {}),
+        ("locks.example", "# caf\xe9\nnameserver nowhere\nsearch com\ndomain org\noptions ndots:x", {}),
+        ("locks", "search example.com", {"LOCALDOMAIN": "example.org"}),
+        ("locks.example.org.", "search example.com", {}),
+    ],
+)
+def test_the_search_list_is_gone_through_past_names_that_fail(
+    name: str,
+    written: str,
+    environment: dict[str, str],
+    serve: Callable[..., None],
+    etc: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The name server refuses all names but those of its zone."""
+    (etc / "resolv.conf").write_text(written, encoding="latin-1")
+    for variable, value in environment.items():
+        monkeypatch.setenv(variable, value)
+    serve("_dthreading._tcp 30 SRV 0 0 7451 one", "one 60 A 192.0.2.1")
+    assert names(name) == ["192.0.2.1:7451"]
+    serve("@ 60 A 192.0.2.2")
+    assert (names(name), names(f"{name}:7")) == (["192.0.2.2:7450"], ["192.0.2.2:7"])
+
+
+def test_dots_say_which_name_is_meant_and_a_target_is_whole(
+    serve: Callable[..., None], etc: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (etc / "resolv.conf").write_text("search locks.example.org")
+    serve(
+        "_dthreading._tcp 30 SRV 0 0 1 one",
+        "_dthreading._tcp.locks.example.org 30 SRV 0 0 2 one",
+        "one 60 A 192.0.2.1",
+        "one.locks.example.org 60 A 192.0.2.99",
+    )
+    assert names() == ["192.0.2.1:1"]
+    monkeypatch.setenv("RES_OPTIONS", "ndots:5")
+    assert names() == ["192.0.2.1:2"]
+    assert [names(server) for server in resolve.each(["locks.example.org"])] == [["192.0.2.1:2"]]
+
+
+def test_the_systems_files_come_first(serve: Callable[..., None], etc: Path) -> None:
+    serve("_dthreading._tcp 30 SRV 0 0 7 one", "one 60 A 192.0.2.1")
+    (etc / "hosts").write_text("192.0.2.8 other one.locks.example.org # locks.example.org\n")
+    assert names() == names("one.locks.example.org:7") == ["192.0.2.8:7"]
+
+
+def test_the_systems_name_servers_are_asked_in_turn_and_may_all_be_gone(
+    etc: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Where the file names none, that of this machine is meant."""
+    (etc / "hosts").write_text("192.0.2.8 locks.example.org\n")
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names() == ["192.0.2.1:7"]
+        (etc / "resolv.conf").write_text("nameserver 127.0.0.1\n" * 2)
+        assert names() == ["192.0.2.1:7"]
+    with name_server(lambda _: b"no DNS at all") as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names() == ["192.0.2.8:7450"]
+        with pytest.raises(GroupUnreachable, match=r"no address for the server other:7450: .*name server 127\.0\.0\.1"):
+            names("other")
+
+
+def test_a_name_server_that_fails_is_not_waited_for_at_each_question(
+    serve: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve(*(f"_dthreading._tcp 30 SRV 0 0 7 h{n}" for n in (1, 2, 3)), *(f"h{n} 60 A 192.0.2.{n}" for n in (1, 2, 3)))
+    asked: list[bytes] = []
+    with name_server(lambda packet: asked.append(packet) or b"?") as broken:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{broken},{os.environ['DTHREADING_NAMESERVERS']}")
+        assert len(names()) == 3
+    assert len(asked) == 1
+
+
+def test_a_replica_with_two_addresses_is_one_and_has_both(serve: Callable[..., None]) -> None:
+    """Commands ask it by its name, which is in its certificate."""
+    serve("_dthreading._tcp 30 SRV 0 0 7 one", "one 60 A 192.0.2.1", "one 60 AAAA 2001:db8::1")
+    (server,) = resolve.each(["locks.example.org"])
+    found = [(endpoint.name, endpoint.host) for endpoint in resolve.endpoints(server)]
+    assert found == [("192.0.2.1:7", "one.locks.example.org"), ("[2001:db8::1]:7", "one.locks.example.org")]
+
+
+@pytest.mark.parametrize(
+    ("server", "said"),
+    [("a..b", "empty or too long"), ("x" * 64 + ":7", "empty or too long"), ("locks.example.org", "no group is there")],
+)
+def test_what_leads_nowhere_is_said(server: str, said: str, serve: Callable[..., None]) -> None:
+    serve("_dthreading._tcp 30 SRV 0 0 0 .")
+    with pytest.raises(GroupUnreachable, match=said):
+        names(server)
+
+
 def test_without_dnspython_a_dns_name_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "dns", None)  # type: ignore[arg-type]
+    monkeypatch.delitem(sys.modules, name_servers.__name__)
     monkeypatch.setitem(sys.modules, "dns.exception", None)  # type: ignore[arg-type]
     with pytest.raises(GroupUnreachable, match=r"pip install .dthreading\[dns\]."):
         resolve.endpoints("locks.example.org")
@@ -249,17 +367,16 @@ def test_a_look_up_that_no_thread_can_be_started_for_is_tried_again(
     assert finder.next(1.0) == (found, Key.of(bytes(32)))
 
 
-def services(*servers: str) -> tuple[list[Service], float]:
+def services(*servers: str) -> list[Service]:
     """As name servers say it."""
-    return [Service(host, int(port)) for host, _, port in (server.partition(":") for server in servers)], 60.0
+    return [Service(host, int(port), 60.0) for host, _, port in (server.partition(":") for server in servers)]
 
 
-def test_a_replica_without_an_address_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_without_an_address_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
     """A machine that was given up has still its SRV record, and no address any more."""
-    monkeypatch.setattr(name_servers, "services", lambda _: services("gone:7", "127.0.0.2:7", "127.0.0.3:7"))
-    forget(monkeypatch, "gone")
+    monkeypatch.setattr(NameServers, "services", lambda *_: services("gone:7", "127.0.0.2:7", "127.0.0.3:7"))
     assert [found.name for found in resolve.endpoints("a.example.org")] == ["127.0.0.2:7", "127.0.0.3:7"]
-    monkeypatch.setattr(name_servers, "services", lambda _: services("gone:7", "gone:8"))
+    monkeypatch.setattr(NameServers, "services", lambda *_: services("gone:7", "gone:8"))
     with pytest.raises(GroupUnreachable, match="no address for the server gone:8"):
         resolve.endpoints("a.example.org")
 
@@ -301,15 +418,12 @@ def test_a_missing_secret_is_said_before_anybody_is_dialed(tmp_path: Path) -> No
         finder.next(0.0)
 
 
-def test_a_name_stands_for_replicas_that_are_asked_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_stands_for_replicas_that_are_asked_one_by_one(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
     """`dthreading status` shows all of them, and a question to any goes on to the next when the first is down."""
-    monkeypatch.setattr(name_servers, "services", lambda _: services("127.0.0.1:7", "127.0.0.2:7"))
+    monkeypatch.setattr(NameServers, "services", lambda *_: services("127.0.0.1:7", "127.0.0.2:7"))
     assert list(resolve.each(("a.example.org", "10.1.2.3:7"))) == ["127.0.0.1:7", "127.0.0.2:7", "10.1.2.3:7"]
 
-    def unknown(_: str) -> None:
-        raise GroupUnreachable("no SRV records")
-
-    monkeypatch.setattr(name_servers, "services", unknown)
+    monkeypatch.setattr(NameServers, "services", lambda *_: [])
     assert list(resolve.each(("a.example.org", "unix:/x"))) == ["a.example.org", "unix:/x"]
 
 

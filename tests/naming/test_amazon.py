@@ -134,6 +134,41 @@ def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
     assert len(there["locks.example.org.", "TXT"]) == 5
 
 
+@pytest.mark.parametrize(
+    ("name", "kind", "value"),
+    [
+        ("", "TXT", r'"Caf\303\251"'),
+        ("", "TXT", '"group=admins"'),
+        ("", "TXT", '"replica=of a Roman" "statue"'),
+        ("", "SRV", "0 0 1 other.example.org."),
+        ("", "MX", "10 mail.example.org."),
+        ("_dthreading._tcp.", "TXT", '"ours"'),
+        ("replica-1.", "TXT", '"rack 4"'),
+        ("replica-9.", "A", "198.51.100.1"),
+        (r"caf\303\251.", "A", "198.51.100.1"),
+    ],
+)
+def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, client: Any, hosted: str) -> None:
+    name += "locks.example.org."
+    write(client, hosted, name, kind, value)
+    for view in (THREE, FOURTH):
+        assert amazon.keep(client, hosted, zone(view), view)
+    assert amazon.keep(client, hosted, zone(FOURTH), FOURTH) == 0
+    listed = client.list_resource_record_sets(HostedZoneId=hosted)["ResourceRecordSets"]
+    (entry,) = [entry for entry in listed if {"Value": value} in entry["ResourceRecords"]]
+    assert (entry["Type"], entry["TTL"]) == (kind, 60)
+
+
+@pytest.mark.parametrize(("kind", "value"), [("A", "198.51.100.1"), ("CNAME", "other.example.org.")])
+def test_a_new_member_does_not_take_somebodys_name(kind: str, value: str, client: Any, hosted: str) -> None:
+    write(client, hosted, "replica-4.locks.example.org", kind, value)
+    amazon.keep(client, hosted, zone(THREE), THREE)
+    before = records(client, hosted)
+    with pytest.raises(amazon.NotOurs, match=f"replica-4.locks.example.org. has {kind} records"):
+        amazon.keep(client, hosted, zone(FOURTH), FOURTH)
+    assert records(client, hosted) == before
+
+
 def test_a_name_that_is_in_use_is_not_taken(client: Any, hosted: str) -> None:
     """By a machine, or by another group: programs would find now one, now the other."""
     write(client, hosted, "locks.example.org", "A", "198.51.100.1")

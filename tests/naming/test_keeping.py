@@ -80,3 +80,15 @@ def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytes
     said = [record.getMessage() for record in caplog.records]
     assert said[0] == "the records in Route 53 are not kept: somebody has that name; again in 0.002 s"
     assert said[1] == "the records in Route 53 are not kept: nobody is there; again in 0.004 s"
+
+
+def test_credentials_may_come_later(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client looks for them once, when it is made."""
+    clients = iter(("one without credentials", "a client"))
+    monkeypatch.setattr(amazon, "connect", lambda: next(clients))
+
+    async def story(records: Keeping) -> None:
+        records.told(ZONE, LED)
+        await until(lambda: kept == [1])
+
+    run(story)
