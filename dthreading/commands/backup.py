@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import datetime as dt
 import os
 import time
 from collections.abc import Callable
@@ -32,14 +33,15 @@ PATIENCE_S: Final = 600.0
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Add the command to those of `dthreading`."""
     saving = commands.add_parser("backup", parents=[common], help=ABOUT, description=ABOUT)
-    saving.add_argument("file", metavar="FILE", help="replaced, once the backup is whole; only its owner may read it")
+    where = "replaced, once the backup is whole; only its owner may read it. A folder gets a new file each time"
+    saving.add_argument("file", metavar="FILE", help=where)
     saving.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
     if not arguments.file:
         raise ValueError("the file's name is empty")
-    settings, path = settings_of(arguments), Path(arguments.file)
+    settings, path = settings_of(arguments), _file(arguments.file)
     answers = ask_all(settings)
     for answer in in_order(answers):
         try:
@@ -48,7 +50,7 @@ def _run(arguments: argparse.Namespace) -> int:
             complain(f"dthreading: {path} cannot be written: {error}")
             return 1
         except (OSError, DThreadingError) as error:
-            complain(f"{answer['asked']} gave no backup: {why_not(error)}")
+            complain(f"{answer['address']} gave no backup: {why_not(error)}")
             continue
         warn_of_age(answer)
         if arguments.json:
@@ -59,6 +61,14 @@ def _run(arguments: argparse.Namespace) -> int:
     tell_silent(answers)
     complain("dthreading: no replica gave a backup")
     return 1
+
+
+def _file(typed: str) -> Path:
+    """In a folder, a name that sorts by time."""
+    if not typed.endswith(os.sep) and not os.path.isdir(typed):  # noqa: PTH112 - which raises where one may not look
+        return Path(typed)
+    now = dt.datetime.now(dt.UTC)
+    return Path(typed, f"dthreading-{now:%Y%m%dT%H%M%S}.{now.microsecond // 1000:03}Z.backup")
 
 
 class _NotWritten(Exception):

@@ -7,7 +7,7 @@ import argparse
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.output import complain, print_json, print_table, say
+from dthreading.commands.output import complain, nearest, print_json, print_table, say
 
 __all__ = ["add_parser"]
 
@@ -33,7 +33,8 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.page:
         path = pages.get(arguments.page.removesuffix(".md"))
         if path is None:
-            complain(f"dthreading: there is no page {arguments.page!r}, but {', '.join(pages)}")
+            hint = nearest(arguments.page, pages)
+            complain(f"dthreading: there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
             return 2
         say(path.read_text(encoding="utf-8").rstrip())
     elif arguments.json:

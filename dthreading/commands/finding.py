@@ -6,13 +6,13 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from dthreading.commands.output import complain, harmless
-from dthreading.commands.questions import ask_one, best_answer
+from dthreading.commands.output import complain, harmless, nearest
+from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
 from dthreading.config import Settings
 from dthreading.projects import shown
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
-__all__ = ["add_name", "described", "find_one", "have_done", "look", "refuse"]
+__all__ = ["add_name", "described", "find_one", "have_done", "look", "meant", "refuse"]
 
 
 def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
@@ -28,12 +28,31 @@ def find_one(settings: Settings, arguments: argparse.Namespace) -> tuple[dict[st
     if found is None:
         return 1
     answer, listed = found
-    objects = [known for known in listed if known["name"] == arguments.name]
-    if arguments.namespace is not None:
-        objects = [known for known in objects if arguments.namespace in {known["namespace"], known.get("project")}]
-    if len(objects) != 1:
-        return refuse(_not_one(arguments.name, objects, len(listed)))
-    return answer, objects[0]
+    name, namespace = arguments.name, arguments.namespace
+    named = [known for known in listed if known["name"] == name]
+    objects = [known for known in named if namespace is None or namespace in {known["namespace"], known.get("project")}]
+    if len(objects) == 1:
+        return answer, objects[0]
+    places = "; ".join(_place(known) or "''" for known in objects or named)
+    if objects:
+        why = (
+            f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant: {places}"
+        )
+    elif named:
+        why = f"there is no object of the name {name!r} in {namespace!r}, but in: {places}"
+    elif len(listed) == OBJECTS_LISTED_MAX:
+        why = f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs not look"
+    else:
+        hint = meant(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
+        why = f"there is no object of the name {name!r}{hint}"
+    return refuse(why)
+
+
+def meant(settings: Settings, server: str, name: str) -> str:
+    """`nearest`, of the objects there. Not all of them may fit an answer; but one slip leaves half of a name right."""
+    half = len(name) // 2
+    answers = [ask_one(settings, server, "locks", part) for part in {"", name[:half], name[half:]}]
+    return nearest(name, (known["name"] for listed in answers if not isinstance(listed, str) for known in listed))
 
 
 def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
@@ -66,6 +85,9 @@ def have_done(settings: Settings, server: str, done: str, order: str, *about: ob
 
     """
     answer = ask_one(settings, server, order, *about)
+    if isinstance(answer, Refusal):
+        complain(f"dthreading: {failure(server, answer)}")
+        return 1
     if isinstance(answer, str):
         complain(f"dthreading: {server} did not say whether it is {done}: {answer}")
         return 1
@@ -76,17 +98,6 @@ def described(known: dict[str, Any]) -> str:
     """The object, for people."""
     place = _place(known)
     return harmless(f"{known['kind']} {known['name']!r}" + (f" of {place}" if place else ""))
-
-
-def _not_one(name: str, objects: list[dict[str, Any]], listed: int) -> str:
-    if objects:
-        places = "; ".join(_place(known) or "''" for known in objects)
-        return (
-            f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant: {places}"
-        )
-    if listed == OBJECTS_LISTED_MAX:
-        return f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs not look"
-    return f"there is no object of the name {name!r} there; `dthreading locks` shows those that there are"
 
 
 def _place(known: dict[str, Any]) -> str:

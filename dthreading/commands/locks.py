@@ -7,8 +7,8 @@ import argparse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from dthreading.commands.finding import look
-from dthreading.commands.output import complain, print_json, print_table, say, who
+from dthreading.commands.finding import look, meant
+from dthreading.commands.output import complain, harmless, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
@@ -38,6 +38,12 @@ def _run(arguments: argparse.Namespace) -> int:
     answer, objects = found
     if arguments.json:
         print_json({"asked": answer["asked"], "replica": answer.get("replica"), "objects": objects})
+    elif arguments.name and not objects:
+        say(
+            harmless(
+                f"no objects whose name contains {arguments.name!r}{meant(settings, answer['asked'], arguments.name)}"
+            )
+        )
     else:
         _print_objects(objects, _PROJECT_COLUMNS if settings.embedded else OBJECT_COLUMNS)
     if len(objects) == OBJECTS_LISTED_MAX:

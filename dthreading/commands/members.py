@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dthreading.commands.output import complain, print_json, print_table, say
-from dthreading.commands.questions import ask_all, ask_one, settings_of
+from dthreading.commands.questions import Refusal, ask_all, ask_one, failure, is_same, settings_of
 from dthreading.commands.zones import crowded
 from dthreading.config import Settings
 from dthreading.connection import embedded, resolve
@@ -93,7 +93,7 @@ class _Refused(Exception):
 
 
 class _Unanswered(Exception):
-    """Nobody has answered for long; what was begun may go on."""
+    """Nobody has answered for long, or nobody lets us in; what was begun may go on."""
 
 
 def _run(arguments: argparse.Namespace, verb: Callable[[argparse.Namespace, _Group], dict[str, Any]]) -> int:
@@ -140,16 +140,16 @@ def _add(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 
 def _remove(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
-    return group.ask("remove", arguments.member)
+    return group.ask("remove", group.member(arguments.member))
 
 
 def _replace(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
-    return group.ask("replace", arguments.member, *group.newcomer(arguments.address))
+    return group.ask("replace", group.member(arguments.member), *group.newcomer(arguments.address))
 
 
 def _transfer(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
     former = 0 if arguments.member else group.ask("list")["leader"]
-    return group.ask("transfer", arguments.member, former)
+    return group.ask("transfer", group.member(arguments.member), former)
 
 
 # --- asking --------------------------------------------------------------------------------------------------------
@@ -186,10 +186,12 @@ class _Group:
         deadline = time.monotonic() + patience_s
         why = ""
         while True:
+            refusals = []
             for server in list(self._servers):
                 answer: dict[str, Any] | str = self._ask_one(server, f"members.{verb}", *about)
                 if isinstance(answer, str):
                     why = f"{server}: {answer}"
+                    refusals += [failure(server, answer)] if isinstance(answer, Refusal) else []
                     continue
                 self._learn(answer.get("servers", ()))
                 if answer.get("refused"):
@@ -202,9 +204,25 @@ class _Group:
                 self._say(answer["say"])
                 deadline = time.monotonic() + patience_s
                 break
+            if len(refusals) == len(self._servers):
+                raise _Unanswered(refusals[0])
             if time.monotonic() > deadline:
+                why = refusals[0] if refusals else why
                 raise _Unanswered(f"no replica could answer for the group ({why}); `dthreading status` says more")
             time.sleep(AGAIN_S)
+
+    def member(self, typed: str) -> str:
+        """Its address as the group has it, where another spelling was typed, or its host alone; else what was typed."""
+        if not typed or typed.isdecimal():
+            return typed
+        listed = [row["address"] for row in self.ask("list")["members"]]
+        if typed in listed:
+            return typed
+        if ":" in typed:
+            same = [address for address in listed if is_same(typed, address)]
+        else:
+            same = [address for address in listed if address.rpartition(":")[0] == typed]
+        return same[0] if len(same) == 1 else typed
 
     def newcomer(self, address: str) -> tuple[str, bytes]:
         """The address and incarnation of a replica that is to become a member: it is asked itself what it is.
@@ -220,6 +238,8 @@ class _Group:
         while (about := self._ask_one(address, "status")) in nobody and time.monotonic() < deadline:
             self._say(f"nobody answers at {address} yet ({about})")
             time.sleep(AGAIN_S)
+        if isinstance(about, Refusal):
+            raise _Refused(failure(address, about))
         if isinstance(about, str):
             raise _Refused(
                 f"no newcomer answers at {address} ({about}): start it first, with dthreading-server --listen {address}"

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.output import complain, print_json, print_table, say
+from dthreading.commands.output import complain, nearest, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.connection import asking
 from dthreading.errors import DThreadingError
@@ -94,7 +94,9 @@ def _remove(arguments: argparse.Namespace) -> int:
         if known["name"] == arguments.name and wanted in {None, known["namespace"]}
     ]
     if len(found) != 1:
-        there = f"in {len(found)} namespaces: say which, with --namespace" if found else "not there; `list` shows all"
+        hint = nearest(arguments.name, {known["name"] for known in listed["classes"]} - {arguments.name})
+        absent = f"not there{hint or '; `list` shows all'}"
+        there = f"in {len(found)} namespaces: say which, with --namespace" if found else absent
         complain(f"dthreading: the class {arguments.name} is {there}")
         return 2
     return _tell(arguments, _ask(arguments, "remove", found[0], arguments.name))

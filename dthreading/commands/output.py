@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+import difflib
 import json
 import sys
 import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-__all__ = ["complain", "harmless", "lasting", "print_json", "print_table", "say", "who"]
+__all__ = ["complain", "harmless", "lasting", "nearest", "print_json", "print_table", "say", "who"]
 
 _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
 """Each is used from twice itself on."""
@@ -64,6 +65,14 @@ def _places(text: str) -> int:
 def harmless(text: str) -> str:
     """What clients have said, without what would move the cursor."""
     return text if text.isprintable() else text.encode("unicode_escape").decode()
+
+
+def nearest(name: str, names: Iterable[str]) -> str:
+    """The end of a sentence that says that `name` is not there: which of `names` may be meant; "" if none is near."""
+    by_lower = {known.lower(): known for known in names}
+    near = difflib.get_close_matches(name.lower(), by_lower, 1)
+    near = near or sorted((known for known in by_lower if name.lower() in known), key=len)
+    return f"; did you mean {by_lower[near[0]]!r}?" if near else ""
 
 
 def lasting(party: dict[str, Any]) -> str:

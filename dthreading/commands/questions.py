@@ -16,7 +16,16 @@ from dthreading.config import Settings
 from dthreading.connection import asking, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable
 
-__all__ = ["ask_all", "ask_one", "best_answer", "in_order", "settings_of", "tell_silent", "warn_of_age", "why_not"]
+__all__ = [
+    "Refusal", "ask_all", "ask_one", "best_answer", "failure", "in_order", "is_same", "settings_of", "tell_silent",
+    "warn_of_age", "why_not",
+]  # fmt: skip
+
+
+class Refusal(str):
+    """A reason for no answer that is no silence: a secret, a right or a certificate is wrong. Waiting does not help."""
+
+    __slots__ = ()
 
 
 def settings_of(arguments: argparse.Namespace) -> Settings:
@@ -33,7 +42,7 @@ def settings_of(arguments: argparse.Namespace) -> Settings:
 
 def ask_all(settings: Settings) -> list[dict[str, Any]]:
     """The status of the members, as the group knows them, then that of every configured server that is none: `member`
-    says which. Where a server does not answer, `error` says why.
+    says which. Where there is no answer, `error` says why, and `refused` whether that is a `Refusal`.
 
     Configured servers may belong to several groups. The members are then those of one that has a leader, of which most
     answer, and that is the largest.
@@ -50,9 +59,14 @@ def ask_all(settings: Settings) -> list[dict[str, Any]]:
     members = {address: _find(address, answers) for address in addresses}
     absent = tuple(address for address, answer in members.items() if answer is None)
     members |= zip(absent, _ask_each(settings, absent), strict=True)
-    seen = [answer for answer in members.values() if answer is not None]
-    others = [answer for answer in answers if not any(answer is member for member in seen)]
-    return [{**answer, "member": True} for answer in seen] + [{**answer, "member": False} for answer in others]
+    others = [answer for answer in answers if not any(answer is member for member in members.values())]
+    # Those that gave no answer, too, are called as the group calls them.
+    seen = [
+        {**answer, "member": True} | ({"address": address} if "error" in answer else {})
+        for address, answer in members.items()
+        if answer is not None
+    ]
+    return seen + [{**answer, "member": False} for answer in others]
 
 
 def _weight(answers: list[dict[str, Any]]) -> tuple[bool, int, int]:
@@ -65,17 +79,17 @@ def _find(member: str, answers: list[dict[str, Any]]) -> dict[str, Any] | None:
     for answer in answers:
         if answer["address"] == member and "error" not in answer:
             return answer
-    return next((answer for answer in answers if "error" in answer and _is_same(answer["address"], member)), None)
+    return next((answer for answer in answers if "error" in answer and is_same(answer["address"], member)), None)
 
 
-def _is_same(server: str, member: str) -> bool:
+def is_same(server: str, member: str) -> bool:
     """Whether two names mean one place: `localhost:7450` is `127.0.0.1:7450`."""
     if server == member:
         return True
     try:
         places = {endpoint.address for endpoint in resolve.endpoints(server)}
         return any(endpoint.address in places for endpoint in resolve.endpoints(member))
-    except GroupUnreachable:
+    except (GroupUnreachable, ValueError):  # which is a port that is no number
         return False
 
 
@@ -86,7 +100,9 @@ def _ask_each(settings: Settings, servers: tuple[str, ...]) -> list[dict[str, An
     with ThreadPoolExecutor(len(servers)) as pool:
         answers = list(pool.map(lambda server: ask_one(settings, server, "status"), servers))
     return [
-        {"address": server, "error": answer} if isinstance(answer, str) else {**answer, "asked": server}
+        {"address": server, "asked": server, "error": answer, "refused": isinstance(answer, Refusal)}
+        if isinstance(answer, str)
+        else {**answer, "asked": server}
         for server, answer in zip(servers, answers, strict=True)
     ]
 
@@ -107,7 +123,13 @@ def ask_one(settings: Settings, server: str, question: str, *about: object) -> A
 
 def why_not(error: Exception) -> str:
     """Why a replica could not be asked, for people."""
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+    why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return Refusal(why) if isinstance(error, asking.FINAL) else why
+
+
+def failure(server: str, why: str) -> str:
+    """The sentence for it. Who reads "did not answer" goes to look at networks and firewalls."""
+    return f"no access to {server}: {why}" if isinstance(why, Refusal) else f"{server} did not answer: {why}"
 
 
 def best_answer(
@@ -122,9 +144,10 @@ def best_answer(
         if not isinstance(listed, str):
             warn_of_age(answer)
             return answer, listed
-        complain(f"{answer['asked']} did not answer: {listed}")
+        complain(failure(answer["address"], listed))
     tell_silent(everybody)
-    complain("dthreading: no replica answered")
+    if all("error" in answer and not answer["refused"] for answer in everybody):
+        complain("dthreading: no replica answered")
     return None
 
 
@@ -139,11 +162,11 @@ def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
 def warn_of_age(answer: dict[str, Any]) -> None:
     """Who has just lost the majority looks at what was, and should not take it for what is."""
     if answer.get("leader") is None:
-        complain(f"{answer['asked']} hears no leader: this is what it knew last, and may be out of date")
+        complain(f"{answer['address']} hears no leader: this is what it knew last, and may be out of date")
 
 
 def tell_silent(everybody: list[dict[str, Any]]) -> None:
     """Says who did not answer, and why."""
     for answer in everybody:
         if "error" in answer:
-            complain(f"{answer['address']} did not answer: {answer['error']}")
+            complain(failure(answer["address"], answer["error"]))

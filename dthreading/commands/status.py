@@ -68,7 +68,7 @@ def _compared(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _status_row(answer: dict[str, Any], columns: tuple[str, ...]) -> tuple[str, ...]:
-    role = "no member" if is_stray(answer) else "unreachable"
+    role = "no member" if is_stray(answer) else "no access" if answer.get("refused") else "unreachable"
     if "error" in answer:
         return ("-", answer["address"], "-", role, *("-" for _ in columns[4:]))
     disk = "none" if not answer.get("durable", True) else _size(answer.get("disk_bytes", 0))

@@ -60,15 +60,15 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
 
 def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
     """What keeps several from answering is mostly one thing, here, and is said once."""
-    silent: dict[str, list[str]] = {}
+    silent: dict[tuple[str, bool], list[str]] = {}
     for answer in answers:
         if "error" in answer and not is_stray(answer):
             why = re.sub(r"^\S+:\d+: ", "", answer["error"])  # as each is reached at another address
-            silent.setdefault(why, []).append(answer["address"])
-    for why, servers in silent.items():
+            silent.setdefault((why, answer.get("refused", False)), []).append(answer["address"])
+    for (why, refused), servers in silent.items():
         *others, last = servers
         who = f"{', '.join(others)} and {last}" if others else last
-        yield f"{who} did not answer: {why}{ADVICE.get(why, '')}"
+        yield f"no access to {who}: {why}" if refused else f"{who} did not answer: {why}{ADVICE.get(why, '')}"
 
 
 def _why_leaderless(leader: str | None) -> str:
@@ -90,7 +90,10 @@ def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str]) -> str:
     elif others not in {"", group}:
         why = f"belongs to another group, {others}: programs that are given both refuse to work with either"
     elif "error" in answer:
-        why = f"is no member of the group {group}, and did not answer: {answer['error']}"
+        why = (
+            f"is no member of the group {group}, and {'gives no access' if answer.get('refused') else 'did not answer'}"
+        )
+        why += f": {answer['error']}"
     else:
         why = f"is no member of the group {group}"
     if unnamed:

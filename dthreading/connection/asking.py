@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from dthreading.connection.resolve import Endpoint
     from dthreading.wire.identity import Identity
 
-__all__ = ["ask_any", "ask_server", "converse", "meet"]
+__all__ = ["FINAL", "ask_any", "ask_server", "converse", "meet"]
 
 TIMEOUT_S: Final = 5.0
 """For each step of the conversation: what is asked of a person's patience when a replica hangs."""
 
-FINAL: Final = (NotAuthenticated, ProtocolError)
+FINAL: Final = (NotAuthenticated, NotAllowed, ProtocolError)
 """Refusals that say more than that somebody else could not be reached."""
 
 M = TypeVar("M")

@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import errno
+import time
 from typing import TYPE_CHECKING, Final
 
+from dthreading.connection.telling import logger
 from dthreading.errors import GroupUnreachable, NotAuthenticated
 from dthreading.wire.identity import Certificates
 from dthreading.wire.keys import default_secret_path, load_keys
@@ -22,10 +24,29 @@ __all__ = ["read_identity", "read_key", "read_spare", "wants_certificate"]
 PASSING: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 """What says nothing against the file: there were too many open ones, or no memory."""
 
+_announced: Final[dict[tuple[str, float], object]] = {}
+"""By grant and day."""
+
 
 def read_identity(settings: Settings) -> Identity:
     """What proves who we are: certificates, or what `read_key` reads."""
-    return settings.certificates or read_key(settings.secret)
+    if settings.certificates:
+        return settings.certificates
+    key = read_key(settings.secret)
+    if key.grant:
+        _announce_end(key.grant)
+    return key
+
+
+def _announce_end(text: str) -> None:
+    """Once a day at most, while it is near."""
+    from dthreading.wire.grants import Grant  # noqa: PLC0415 - whoever has read a grant has loaded it
+
+    now_s = time.time()
+    if notice := Grant.parse(text).notice(now_s):
+        mark = object()  # of threads that ask side by side, one says it
+        if _announced.setdefault((text, now_s // 86400), mark) is mark:
+            logger.warning("%s", notice)
 
 
 def read_spare(settings: Settings) -> Key | None:

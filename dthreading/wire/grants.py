@@ -19,10 +19,13 @@ from urllib.parse import quote, unquote
 from dthreading.errors import ProtocolError
 from dthreading.wire.rights import CLIENT, OPERATOR, Rights
 
-__all__ = ["GRANT_BYTES_MAX", "Grant", "key_of"]
+__all__ = ["ENDS_SOON_S", "GRANT_BYTES_MAX", "Grant", "key_of"]
 
 GRANT_BYTES_MAX: Final = 3000
 """A grant travels in the first frame of a connection, of which a stranger may make no large ones."""
+
+ENDS_SOON_S: Final = 14 * 86400.0
+"""So long before its end a grant or a certificate is spoken of: whoever renews it may be on holiday."""
 
 FIELDS: Final = ("group", "id", "role", "namespace", "until", "certificate")
 
@@ -76,6 +79,12 @@ class Grant(NamedTuple):
     def has_ended(self, now_s: float) -> bool:
         """Whether it is worth nothing any more, at that time since 1970."""
         return now_s >= moment_of(self.until)
+
+    def notice(self, now_s: float) -> str:
+        """What is to be said of it while its end is near; else ""."""
+        if not 0 < moment_of(self.until) - now_s < ENDS_SOON_S:
+            return ""
+        return f"the grant {self.id} ends on {self.until} (UTC): put a new one (`dthreading grant`) in its place"
 
 
 def key_of(text: str, secret: bytes) -> bytes:

@@ -3,13 +3,16 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from dthreading.wire.keys import make_keys
 from dthreading.wire.messages import Call, Close, Reply, Status
 from tests.commands.typed import run
 from tests.server.cluster import Cluster
@@ -103,11 +106,11 @@ def test_a_replica_without_a_leader_is_named(tmp_path: Path) -> None:
             assert f"{survivor.address} hears no leader: this is what it knew last" in result.stderr
 
 
-def test_nobody_there() -> None:
-    result = run(["-m", "dthreading.commands", "locks", "--servers", "127.0.0.1:1"], {})
+def test_nobody_there(busy: Cluster, tmp_path: Path) -> None:
+    result = ask(busy, "locks", "--servers", f"unix:{tmp_path}/none")
     assert result.returncode == 1
     assert "no replica answered" in result.stderr
-    assert "127.0.0.1:1 did not answer: " in result.stderr, "the reason is what one wants to know"
+    assert f"unix:{tmp_path}/none did not answer: " in result.stderr, "the reason is what one wants to know"
     assert run(["-m", "dthreading.commands", "locks", "--servers", "127.0.0.1:x"], {}).returncode == 2
     assert run(["-m", "dthreading.commands"], {}).returncode == 2
 
@@ -157,3 +160,73 @@ def test_delete_asks_which_of_several_is_meant() -> None:
         assert "there are 2 objects of the name 'orders'" in refused.stderr
         assert ask(cluster, "delete", "orders", "--force", "--namespace", "mill").returncode == 0
         assert [known["namespace"] for known in cluster.leader().ask("locks")] == ["shop"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["status", "locks", "why a", "sessions", "delete a", "backup none", "members remove 1", "objects list"],
+)
+def test_who_is_refused_is_not_told_that_nobody_answered(command: str, busy: Cluster, tmp_path: Path) -> None:
+    """That would send him to look at networks and firewalls."""
+    make_keys(tmp_path / "another")
+    (tmp_path / "granted").touch(0o600)
+    (tmp_path / "granted").write_text(ask(busy, "grant").stdout)
+    for file, why in ("another", "secret"), ("granted", "the grant"):
+        result = ask(busy, *command.split(), "--secret-file", str(tmp_path / file))
+        assert result.returncode == 1
+        assert why in result.stderr
+        assert not re.search("answer|unreachable", result.stdout + result.stderr)
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        ("why odrers", "did you mean 'orders'?"),
+        ("release ORDERS", "did you mean 'orders'?"),
+        ("delete wo", "did you mean 'work'?"),
+        ("locks oders", "no objects whose name contains 'oders'; did you mean 'orders'?"),
+        ("why orders --namespace tset", "in 'tset', but in: test"),
+        ("why xyz", "`dthreading locks` shows those that there are"),
+        ("docs erors", "did you mean 'errors'?"),
+    ],
+)
+def test_a_name_that_is_not_there_is_answered_with_the_nearest(command: str, said: str, busy: Cluster) -> None:
+    result = ask(busy, *command.split())
+    assert said in result.stdout + result.stderr
+
+
+def test_a_member_has_one_name_however_it_is_typed() -> None:
+    with Cluster(3) as cluster:
+        victim = next(node for node in cluster.nodes if node is not cluster.leader())
+        victim.kill()
+        spelt = cluster.servers.replace("127.0.0.1", "localhost")
+        status = ask(cluster, "status", "--servers", spelt)
+        assert f"{victim.address} did not answer" in status.stderr
+        assert "localhost" not in status.stdout
+        removed = ask(cluster, "members", "remove", victim.address.replace("127.0.0.1", "localhost"))
+        assert removed.returncode == 0, removed.stderr
+        assert victim.address not in ask(cluster, "members", "list").stdout
+        assert ask(cluster, "members", "remove", "127.0.0.1").returncode == 2, "two are there"
+
+
+def test_a_folder_gets_a_new_backup_each_time(busy: Cluster, tmp_path: Path) -> None:
+    written = {json.loads(ask(busy, "backup", "--json", f"{tmp_path}{end}").stdout)["file"] for end in ("", "/")}
+    assert len(written) == 2
+    assert written == set(map(str, tmp_path.iterdir()))
+    nowhere = ask(busy, "backup", f"{tmp_path}/unmounted/")
+    assert (nowhere.returncode, "No such file or directory" in nowhere.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(("days", "times"), [(3, 1), (30, 0)])
+def test_the_end_of_a_grant_is_announced(days: int, times: int, busy: Cluster, tmp_path: Path) -> None:
+    until = str(dt.datetime.now(dt.UTC).date() + dt.timedelta(days))
+    (tmp_path / "grant").touch(0o600)
+    (tmp_path / "grant").write_text(ask(busy, "grant", "--role", "operator", "--id", "7", "--until", until).stdout)
+    environment = busy.client_environment(DTHREADING_SECRET_FILE=str(tmp_path / "grant"))
+    for words in (
+        ["-m", "dthreading.commands", "locks"],
+        ["-c", "import dthreading; dthreading.Lock(name='a').locked()"],
+    ):
+        result = run(words, environment)
+        assert result.returncode == 0
+        assert min(result.stderr.count(f"the grant 7 ends on {until}"), 1) == times

@@ -109,7 +109,7 @@ def test_a_client_with_another_secret_is_told_so(group: Group, start: Programs, 
         assert "Traceback" not in program.complaints()
     done = run(group, "dthreading.commands", "status", DTHREADING_SECRET_FILE=str(secret))
     assert done.returncode == 1
-    assert done.stderr.count("did not answer: the server could not prove that it knows this client's secret") == 1
+    assert done.stderr.count(": the server could not prove that it knows this client's secret") == 1
     assert "Traceback" not in done.stderr
 
 
