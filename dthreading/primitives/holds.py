@@ -13,7 +13,7 @@ import threading
 from types import CodeType, FrameType
 from typing import Final, NamedTuple
 
-from dthreading.primitives.records import Record, outliving
+from dthreading.primitives.records import Record, is_own, outliving
 
 __all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
 
@@ -52,7 +52,9 @@ class Holds(Record):
     def of_anybody(self, thread: int) -> Hold | None:
         """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
         own = self._by_thread.get(thread)
-        return own if own is not None else max(list(self._by_thread.values()), default=None)
+        if own is not None:
+            return own
+        return max([hold for hold in list(self._by_thread.values()) if is_own(hold.session)], default=None)
 
     def inner(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""

@@ -8,13 +8,13 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from dthreading.connection.runtime import forking_thread
+from dthreading.connection.runtime import client, forking_thread
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from dthreading.session.calls import Target
 
-__all__ = ["Record", "forget_all", "outliving", "record_of"]
+__all__ = ["Record", "forget_all", "is_own", "outliving", "record_of"]
 
 
 class Record:
@@ -56,6 +56,12 @@ def record_of(kind: type[R], target: Target) -> R:
         if known is None:
             known = _known[place] = kind(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
         return cast("R", known)
+
+
+def is_own(session: int) -> bool:
+    """Whether a session on record is, or was, the caller's. A local group of tests plays several processes in one."""
+    has_had = getattr(client(), "has_had", None)
+    return has_had is None or has_had(session)
 
 
 def forget_all() -> None:

@@ -17,7 +17,7 @@ from typing import Final
 
 from dthreading.errors import LockLost
 from dthreading.primitives.proxy import Proxy
-from dthreading.primitives.records import Record, outliving, record_of
+from dthreading.primitives.records import Record, is_own, outliving, record_of
 
 __all__ = ["PARENTS", "Giving", "Taken", "Taking"]
 
@@ -65,7 +65,7 @@ class Taken(Record):
             latest = [(session, own[session]) for session in sorted(own, reverse=True)]
             earliest = [(session, n) for session in sorted(self._counts)]
             for session, most in (*latest, *earliest):
-                taken = min(n, most, self._counts.get(session, 0))
+                taken = min(n, most, self._counts.get(session, 0)) if n and is_own(session) else 0
                 for counts in (self._counts, own):
                     _lessen(counts, session, taken)
                 if taken:

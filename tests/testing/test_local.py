@@ -99,3 +99,33 @@ def test_an_interrupt_as_a_call_is_said_leaves_nothing_held(kind: str) -> None:
             assert not place or not lock.locked(), place
             step += 1
         assert step > 4
+
+
+@pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
+def test_a_process_has_no_fence_of_what_another_one_holds(kind: type) -> None:
+    with local.group() as group:
+        lock = kind(name="orders")
+        with group.client("holder") as holder:
+            lock.acquire()
+            fence = lock.fence
+        with group.client("another"):
+            assert lock.fence is None
+        with holder:
+            assert lock.fence == fence
+
+
+def test_a_process_gives_back_what_another_one_took_as_a_real_one_would() -> None:
+    """It knows nothing of the other one's hold or permit, so it has lost none."""
+    with local.group() as group:
+        lock, permits = dthreading.Lock(name="signal"), dthreading.BoundedSemaphore(1, name="permits")
+        with group.client("taker") as taker:
+            lock.acquire()
+            permits.acquire()
+        with group.client("another"):
+            lock.release()
+            assert not lock.locked()
+            group.lose(taker)
+            with pytest.raises(ValueError, match="too many times"):
+                permits.release()
+        with taker, pytest.raises(dthreading.LockLost):
+            permits.release()

@@ -58,6 +58,7 @@ class LocalClient(Speaker):
         """The group takes handles in their order alone. (A finalizer may come in between, in the same thread.)"""
         self._nonces = 0
         self._present = Session(0)
+        self._sessions: set[int] = set()
         self._unused = Unused()
 
     @property
@@ -132,6 +133,10 @@ class LocalClient(Speaker):
         """As `runtime.Client.holds_are_valid`."""
         return session == self.session != 0
 
+    def has_had(self, session: int) -> bool:
+        """Whether what is on record of that session is this client's: all of them share the records of the process."""
+        return session in self._sessions
+
     def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
         """As `runtime.Client.detach`."""
         self._unused.append((target, leash))
@@ -180,7 +185,9 @@ class LocalClient(Speaker):
             with self._opening:
                 if not self.session:
                     self._nonces += 1
-                    self._present = Session(self._group.open(self, f"{id(self)} {self._nonces}".encode(), self.label))
+                    opened = self._group.open(self, f"{id(self)} {self._nonces}".encode(), self.label)
+                    self._sessions.add(opened)
+                    self._present = Session(opened)
         return present
 
     def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner) -> Answer:
