@@ -32,7 +32,7 @@ from dthreading.wire.places import of_run, readable
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Place", "inherit", "place_of", "program", "shown"]
+__all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 
 TYPED: Final = ("<stdin>", "<python-input-")
 """How the interpreter calls the text that is typed after `python -i program.py`, among that program's names."""
@@ -128,13 +128,23 @@ def program() -> str:
         return _inherited[0]
     main = getattr(sys.modules.get("__main__"), "__file__", None)
     if not isinstance(main, str) or main.startswith("<"):
-        folder = os.path.realpath(STARTED_IN)
-        return marked(folder, everybodys=False) or folder
+        return _started_in()
     for path in _running(main):
         file = os.path.join(STARTED_IN, path)
         if not is_installed(file) and not file.startswith(_OURS):
             return project_of(os.path.realpath(file))
     return sys.prefix  # all of it is installed: the programs of one environment are one project
+
+
+def of_typed() -> str:
+    """The namespace of names that are typed at a shell: as if they were typed into an interpreter there."""
+    inherit(_started_in())
+    return Place(None).namespace(named=True)
+
+
+def _started_in() -> str:
+    folder = os.path.realpath(STARTED_IN)
+    return marked(folder, everybodys=False) or folder
 
 
 def _running(main: str) -> Iterator[str]:

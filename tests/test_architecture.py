@@ -93,7 +93,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "dthreading.commands": (
         "=dthreading", "dthreading.commands", "dthreading.connection", "dthreading.config", "dthreading.projects",
-        "dthreading.wire", "dthreading.errors",
+        "dthreading.session", "dthreading.wire", "dthreading.errors",
     ),
     "dthreading": ("dthreading",),
 }  # fmt: skip

@@ -14,6 +14,7 @@ from dthreading.commands import (
     delete,
     docs,
     grant,
+    lock,
     locks,
     members,
     objects,
@@ -33,13 +34,19 @@ EXIT_CODES_HELP: Final = """exit codes:
   0  status: all is well; all others: answered, or it is so
   1  status: somebody should look, at what it says; all others: no replica answered, or the answer could not be written
   2  bad arguments, or refused: nothing was changed
+`dthreading lock --help` has those of that command.
 """
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command; returns its exit code."""
     parser = make_parser()
-    arguments = parser.parse_args(argv)
+    words = list(sys.argv[1:] if argv is None else argv)
+    # A command to be run is not for argparse to see, which drops a "--" among its words.
+    end = words.index("--") if words[:1] == ["lock"] and "--" in words else len(words)
+    arguments = parser.parse_args(words[:end])
+    if "command" in arguments:
+        arguments.command += words[end + 1 :]
     if "run" not in arguments:  # who names no command wants to know which there are
         parser.print_help(sys.stderr)
         return 2
@@ -77,18 +84,20 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"dthreading {__version__}")
     add_completion(parser)
-    common = argparse.ArgumentParser(add_help=False)
+    reaching = argparse.ArgumentParser(add_help=False)
     where = "HOST:PORT,... (default: DTHREADING_SERVERS, else this user's embedded local group)"
-    common.add_argument("--servers", metavar="ADDRESSES", help=where)
-    common.add_argument("--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own")
+    reaching.add_argument("--servers", metavar="ADDRESSES", help=where)
+    reaching.add_argument("--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own")
     own = "a certificate of your own (PEM), in place of the secret (default: DTHREADING_TLS_CERT)"
-    common.add_argument("--tls-cert", metavar="FILE", help=own)
-    common.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
-    common.add_argument("--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show")
+    reaching.add_argument("--tls-cert", metavar="FILE", help=own)
+    reaching.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
+    reaching.add_argument("--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show")
+    common = argparse.ArgumentParser(add_help=False, parents=[reaching])
     common.add_argument("--json", action="store_true", help="one JSON document instead of a table")
     commands = parser.add_subparsers(metavar="COMMAND")
     status.add_parser(commands, common)
     locks.add_parser(commands, common)
+    lock.add_parser(commands, reaching)
     why.add_parser(commands, common)
     sessions.add_parser(commands, common)
     release.add_parser(commands, common)

@@ -1,0 +1,170 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading lock NAME -- COMMAND`: runs a command under a lock of the group, for cron jobs and deploy scripts."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import os
+import signal
+import threading
+import time
+from typing import Any, Final
+
+import dthreading
+from dthreading import config, projects
+from dthreading.commands.output import complain
+from dthreading.commands.questions import settings_of
+from dthreading.commands.supervising import Supervisor
+from dthreading.connection import runtime
+from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
+from dthreading.session import State
+from dthreading.session.calls import READ
+
+__all__ = ["add_parser"]
+
+ABOUT: Final = "run a command while holding a lock of the group, as flock does on one machine"
+
+# As in sysexits.h, and as shells have them.
+UNAVAILABLE: Final = 69
+LOST: Final = 70
+TAKEN: Final = 75
+CANNOT_RUN: Final = 126
+NOT_FOUND: Final = 127
+
+HELP: Final = f"""exit codes: the command's own, 128 + N if signal N ended it, or
+  {TAKEN}   the lock is taken (--no-wait, --wait): the command was not run
+  {UNAVAILABLE}   the group cannot be reached, or refuses: the command was not run
+  {LOST}   the lock was lost while the command ran
+  {CANNOT_RUN}  the command cannot be run; {NOT_FOUND}: it is not found
+"""
+
+FENCE_VARIABLE: Final = "DTHREADING_FENCE"
+
+KILL_AFTER_S: Final = 10.0
+"""Time to clean up, as containers get it; and short, since somebody else may have the lock meanwhile."""
+
+ASK_S: Final = 1.0
+"""How often the group is asked whether an operator has taken the lock away, of which it tells nobody."""
+
+
+def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
+    """Add the command to those of `dthreading`."""
+    locking = commands.add_parser(
+        "lock", parents=[reaching], help=ABOUT, description=ABOUT, epilog=HELP,
+        usage="%(prog)s [OPTIONS] NAME -- COMMAND [ARGUMENT ...]", formatter_class=argparse.RawDescriptionHelpFormatter,
+    )  # fmt: skip
+    locking.add_argument("name", metavar="NAME", help="as in Lock(name=...)")
+    locking.add_argument("command", nargs="*", metavar="COMMAND", help=f"finds the lock's fence in {FENCE_VARIABLE}")
+    locking.add_argument("--namespace", metavar="TEXT", help="default: DTHREADING_NAMESPACE")
+    waiting = locking.add_mutually_exclusive_group()
+    waiting.add_argument("--wait", type=seconds, metavar="SECONDS", help="wait so long at most (default: for ever)")
+    waiting.add_argument("--no-wait", dest="wait", action="store_const", const=0.0, help="the same as --wait 0")
+    locking.add_argument("--shared", type=int, metavar="N", help="up to N commands at once: a Semaphore(N)")
+    losing = locking.add_mutually_exclusive_group()
+    killing = f"if the lock is lost: SIGTERM, and so much later SIGKILL (default {KILL_AFTER_S:g})"
+    losing.add_argument("--kill-after", type=seconds, default=KILL_AFTER_S, metavar="SECONDS", help=killing)
+    losing.add_argument("--keep-running", action="store_true", help="if the lock is lost: say so, and do no more")
+    locking.set_defaults(run=_run)
+
+
+def seconds(text: str) -> float:
+    """Of an option; argparse calls what is wrong by this function's name."""
+    if math.isnan(number := float(text)) or number < 0:
+        raise ValueError(text)
+    return number
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    if not arguments.command:
+        raise ValueError("name the command to run: dthreading lock NAME -- COMMAND")
+    if arguments.shared is not None and arguments.shared < 1:
+        raise ValueError(f"--shared {arguments.shared} lets nobody in: it is at least 1")
+    # As we were given it: what is configured is put there.
+    environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
+    config.configure(namespace=arguments.namespace)
+    if settings_of(arguments).by_project:
+        config.configure(namespace=projects.of_typed())
+    with Supervisor(None if arguments.keep_running else arguments.kill_after) as supervisor:
+        try:
+            hold = _take(arguments.name, arguments.shared, arguments.wait)
+        except DThreadingError as error:
+            complain(f"dthreading: {error}")
+            return 2 if isinstance(error, dthreading.ObjectMismatch) else UNAVAILABLE
+        if hold is None:
+            complain(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
+            return TAKEN
+        if hold.fence is not None:
+            environment[FENCE_VARIABLE] = str(hold.fence)
+        try:
+            status = supervisor.run(arguments.command, environment, hold.lasts)
+        except OSError as error:
+            complain(f"dthreading: {arguments.command[0]}: {error.strerror}")
+            status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+        if not hold.release() and not arguments.keep_running:
+            return LOST
+    if status == 128 + signal.SIGINT and supervisor.was_interrupted:
+        # A shell goes on with its script after Ctrl-C, unless that has ended what it was waiting for.
+        runtime.client().close()
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)
+    return status
+
+
+def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:
+    """None: others have it."""
+    lock = dthreading.Lock(name=name) if shared is None else dthreading.Semaphore(shared, name=name)
+    if wait_s is None:
+        taken = lock.acquire()
+    else:
+        # Time also runs out when nobody answers; the second call raises then.
+        taken = (wait_s > 0 and lock.acquire(timeout=min(wait_s, runtime.TIMEOUT_MAX))) or lock.acquire(blocking=False)
+    return _Hold(name, lock) if taken else None
+
+
+class _Hold:
+    """A lock or a permit that was taken just now, and whether it is still ours."""
+
+    def __init__(self, name: str, lock: dthreading.Lock | dthreading.Semaphore) -> None:
+        self._name = name
+        self._lock = lock
+        self._session = runtime.client().session
+        self.fence = lock.fence if isinstance(lock, dthreading.Lock) else None
+        self._is_taken_away = False
+        self._is_lost = False
+        threading.Thread(target=self._ask_on, daemon=True).start()
+
+    def lasts(self) -> bool:
+        """Never waits. That it does not is said, once."""
+        if not self._is_lost and (self._is_taken_away or not runtime.client().holds_are_valid(self._session)):
+            self._is_lost = True
+            why = "an operator has taken it" if self._is_taken_away else "its session is over"
+            with contextlib.suppress(OSError):  # the command is stopped all the same
+                complain(f"dthreading: the lock {self._name!r} is lost: {why}")
+        return not self._is_lost
+
+    def release(self) -> bool:
+        """Whether it was ours until now."""
+        if not self.lasts():
+            return False
+        try:
+            self._lock.release()
+        except (RuntimeError, GroupUnreachable):
+            # An outage that begins only now has done no harm, and the lease gives the lock back.
+            if runtime.client().state is State.CONNECTED:
+                self._is_taken_away = True
+                return self.lasts()
+        return True
+
+    def _ask_on(self) -> None:
+        while not self._is_taken_away:
+            time.sleep(ASK_S)
+            try:
+                holder = self._lock._ask("value" if self.fence is None else "holder", (), READ).value  # noqa: SLF001
+            except ObjectGone:
+                self._is_taken_away = True
+            except DThreadingError:  # the lease decides
+                continue
+            else:
+                self._is_taken_away |= self.fence is not None and (holder is None or holder[2] != self.fence)
