@@ -105,6 +105,8 @@ class Dialer:
         """The session that the present connection is for, from the end of the handshake on."""
         self._said: set[str] = set()
         """What was logged since the last success."""
+        self._sessions: set[int] = set()
+        """The ids of all sessions so far."""
         self._give_up_at = 0.0
         self._look_at = float("inf")
         """When to look whether the other machine is there."""
@@ -190,6 +192,7 @@ class Dialer:
             self._finder.succeeded()
             self.trouble = None
             self._said.clear()
+            self._sessions.add(session.id)
             self._dialing = None
             if link.watched:
                 took_s = now - self._give_up_at + self._attempt_s
@@ -284,6 +287,15 @@ class Dialer:
                 link.broken = f"{link.name} sends its clients on: {reason}"
             case wire.Where():
                 link.outbox.append(frame(encode(stands(message))))
+            case wire.Opened(nonce=nonce, session=given) if (
+                session is not None and not session.id and nonce == session.opening.nonce and given in self._sessions
+            ):
+                # A restored group gives ids again that were given after its backup. What this process has on record
+                # under that one would pass for held.
+                session.opening.nonce = b""
+                link.outbox.append(frame(encode(wire.Close(given))))
+                link.flush_last()
+                link.broken = f"{link.name} has given the id of a former session"
             case _ if session is not None:
                 session.step(message, now)
 
@@ -315,16 +327,18 @@ class Dialer:
     def _welcomed(self, link: Link, session: ClientSession | None, now: float) -> None:
         assert link.welcome is not None
         cluster = link.welcome.cluster
-        if cluster and self.cluster and cluster != self.cluster:
-            why = f"{link.name} belongs to the group {cluster}, this process to {self.cluster}"
-            if descends(cluster, self.cluster):
-                why += ", which was given up: the new one goes on with what it had. Start this program again"
-            self._refused(link, session, WrongGroup(why))
-            return
-        if cluster and not self.cluster and self._finder.doubts(link.welcome, now):
-            self.drop(session, now, "other servers are asked for their group first", failed=False)
-            return
-        self._route.told(link.welcome.servers)
+        if cluster and cluster != self.cluster:
+            if self.cluster and not descends(cluster, self.cluster):
+                why = f"{link.name} belongs to the group {cluster}, this process to {self.cluster}"
+                self._refused(link, session, WrongGroup(why))
+                return
+            if self._finder.doubts(link.welcome, now):
+                self.drop(session, now, "other servers are asked for their group first", failed=False)
+                return
+            if self.cluster:
+                self._follow(cluster, session, now)
+        if cluster or not self.cluster:  # one that has lost its disk knows no members
+            self._route.told(link.welcome.servers)
         self._route.leads(link.welcome.leader)
         if self._route.at_first and self._route.should_move(self._finder.name, link.peer, now):
             # Whoever opened the session here would take it there at once. (Two replicas may each name the other.)
@@ -335,6 +349,13 @@ class Dialer:
             session.connected(link.outbox, self._fresh(), now)
             link.flush()
 
+    def _follow(self, cluster: str, session: ClientSession | None, now: float) -> None:
+        """Our group was given up for this one, which may know less than we were told: no session goes on there."""
+        logger.warning("the group %s was restored as %s, with which this process goes on", self.cluster, cluster)
+        self.cluster = cluster
+        if session is not None and session.id:
+            session.step(wire.Ended(session.id), now)
+
     def _refused(self, link: Link, session: ClientSession | None, error: DThreadingError) -> None:
         """The other end is not what we look for, or does not speak our language."""
         link.broken = str(error)
@@ -344,9 +365,10 @@ class Dialer:
         answers = session is self._announced and isinstance(error, NotAllowed | WrongGroup)
         if session is not None and answers and session.opening.refused():
             return
-        if str(error) not in self._said:  # which is tried again and again, until somebody mends it
-            self._said.add(str(error))
-            logger.warning("%s", error)
+        line = str(error) if link.name in str(error) else f"{link.name}: {error}"
+        if line not in self._said:  # which is tried again and again, until somebody mends it
+            self._said.add(line)
+            logger.warning("%s", line)
         if isinstance(error, ProtocolError) and link.welcome is not None:
             return
         self._trouble(session, error)
@@ -355,9 +377,17 @@ class Dialer:
         """What waiting cannot mend is told to those who wait, unless there is a session to save."""
         self.trouble = error
         if isinstance(error, NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
-            hopeless = self._route.refused(self._finder.name, by_group=not isinstance(error, ProtocolError))
+            hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
             if hopeless and session is not None:
                 session.refuse(error)
+
+    def _may_be_a_stranger(self, error: DThreadingError) -> bool:
+        """Whether that refusal may say more of the address than of us. Another secret where we have just begun is
+        ours that is wrong; not so once it has worked, or where somebody has only begun to listen.
+        """
+        if isinstance(error, NotAuthenticated):
+            return bool(self.cluster) or self._route.was_away(self._finder.name)
+        return isinstance(error, ProtocolError) or (isinstance(error, WrongGroup) and bool(self.cluster))
 
     def _bury(self, now: float) -> None:
         for _ in range(len(self._graves)):

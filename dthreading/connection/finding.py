@@ -118,7 +118,7 @@ class Finder:
 
     def doubts(self, welcome: Welcome, now: float) -> bool:
         """Whether the server that `next` gave is not to be used before others have told which group they belong to."""
-        return self._one_group.doubts(self.name, welcome, now)
+        return self._one_group.doubts(self.name, welcome, self.route.members, now)
 
     def encrypt(self) -> None:
         """Something stands before the server that `next` gave: from now on the connection to it is encrypted."""
@@ -144,6 +144,7 @@ class Finder:
     def succeeded(self) -> None:
         """The group has taken our session up there."""
         self.route.succeeded(self.name)
+        self._one_group.forget()
         if self._starter is not None:
             self._starter.found()
 

@@ -5,6 +5,9 @@ from whichever answered it first, and two would hold one.
 A replica that is reached names the members of its group. A configured server that is none of them (it was replaced,
 goes by another name, was started without `--cluster`, or is somebody else's) is asked which group it belongs to, before
 the first session is opened. That is a round trip or two, and only where the list says something else than the group.
+
+The same is asked before a process follows its group into one that was restored from it, of the former members too: a
+copy that somebody has made of a group that lives must not draw its programs away.
 """
 
 from __future__ import annotations
@@ -54,10 +57,13 @@ class OneGroup:
         """Whether some have not answered yet."""
         return len(self._answers) < len(self._asked)
 
-    def doubts(self, server: str, welcome: Welcome, now: float) -> bool:
-        """That server has said who is in its group. Whether there are others that must be asked first."""
+    def doubts(self, server: str, welcome: Welcome, known: tuple[str, ...], now: float) -> bool:
+        """That server has said who is in its group. Whether there are others that must be asked first, among the
+        configured servers and the members that were `known` so far.
+        """
         members = set[object]().union(*map(_places, (server, *welcome.servers)))
-        others = {other for other in self._settings.servers if members.isdisjoint(_places(other))} - self._asked
+        listed = (*self._settings.servers, *known)
+        others = {other for other in listed if members.isdisjoint(_places(other))} - self._asked
         if not welcome.servers or not others:
             return False
         self._met = server, welcome
@@ -84,11 +90,15 @@ class OneGroup:
         for other in self._asked:
             theirs = self._answers.setdefault(other, None)
             if theirs is not None and _are_two(ours, theirs):
-                self._asked, self._answers = set(), {}  # by the next try somebody may have mended it
+                self.forget()  # by the next try somebody may have mended it
                 raise WrongGroup(
                     f"the list of servers names two groups, so no lock would be safe: {server} belongs to the group"
                     f" {ours.cluster}, and {other} to {theirs.cluster}. `dthreading status` shows who is in which"
                 )
+
+    def forget(self) -> None:
+        """What was said counts no more: whoever is in doubt next is asked anew."""
+        self._asked, self._answers = set(), {}
 
     def _ask(self, server: str, answers: dict[str, Welcome | None]) -> None:
         answer = None

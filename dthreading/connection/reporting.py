@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the user hears of the session's state: the log, and `on_lost`. Each change is told once."""
+"""What the user hears of the session's state: the log, and `on_lost`. Each change is told once.
+
+A session in which nothing is at stake, that of a worker who waits in `get()` say, is followed by the next one and
+nobody has to know: its danger and its end are no warnings.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +18,14 @@ from dthreading.connection.long_waits import LONG_S
 from dthreading.connection.telling import logger
 from dthreading.session import ClientSession, State
 from dthreading.wire.loading import loading
+from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from dthreading.config import Settings
 
-__all__ = ["Reporter"]
+__all__ = ["Reporter", "holders"]
 
 NAMES_MAX: Final = 8
 """Objects named in a log line; a client may use thousands."""
@@ -28,6 +35,12 @@ EXIT_LOST: Final = 70
 
 AGAIN_S: Final = 0.5
 """Between two tries to start the thread of `on_lost`, while the process may have no more of them."""
+
+PAUSE_S: Final = 1.0
+"""A session that follows another within this goes on with its silence. After that nobody has listened for a while."""
+
+holders: Final[list[Callable[[int], bool]]] = []
+"""Those who keep record of what this process holds: each says whether it has anything of the session with that id."""
 
 
 class Reporter:
@@ -39,6 +52,9 @@ class Reporter:
         self._known = State.NEW
         self._silent_since: float | None = None
         self._silence_told = False
+        self._over_at = float("inf")
+        """Since when there is no session."""
+        self._tell_danger: Callable[..., None] = logger.warning
         self._untold: deque[Lost] = deque()
         """Losses that `on_lost` has not been called with, since no thread could be started."""
         self.again_at = float("inf")
@@ -57,12 +73,15 @@ class Reporter:
             return
         self._session, self._known = session, state
         if state is State.JEOPARDY:
-            logger.warning(
+            self._tell_danger = logger.warning if self._is_at_stake(session) else logger.info
+            self._tell_danger(
                 "session %d is in jeopardy: no replica has acknowledged a keepalive for half a lease (%g s)%s",
                 session.id, self._settings.lease, self._in_use(session),
             )  # fmt: skip
         elif state is State.CONNECTED and known is State.JEOPARDY:
-            logger.warning("session %d is safe again", session.id)
+            self._tell_danger("session %d is safe again", session.id)
+        elif state is State.LOST and not self._is_at_stake(session):
+            logger.info("session %d is over, and held nothing: %s", session.id, session.why_over)
         elif state is State.LOST:
             try:
                 logger.error(
@@ -72,14 +91,31 @@ class Reporter:
             finally:
                 self._tell_lost(Lost(session.id, session.why_over))
 
+    def _is_at_stake(self, session: ClientSession) -> bool:
+        """Whether its end takes anything away, or somebody has asked to hear of it. Private objects end with it, and
+        what users' classes keep for it is not known here.
+        """
+        return (
+            self._settings.on_lost is not None
+            or session.cut_short
+            or any(target.lifetime == Lifetime.PRIVATE or target.kind == "Object" for target in list(session.handles))
+            or any(holds(session.id) for holds in holders)
+        )
+
     def report_silence(self, session: ClientSession, now: float, trouble: Exception | None) -> None:
         """Says once in each silence of the group who does not answer: who waits for ever should know what for."""
         if now >= self.again_at:
             self._call_untold(now + AGAIN_S)
-        if session.ready or session.over:
+        if session.over:
+            self._over_at = min(self._over_at, now)
+            return
+        over_at, self._over_at = self._over_at, float("inf")
+        if session.ready:
+            if self._silence_told:
+                logger.info("a replica answers again")
             self._silent_since, self._silence_told = None, False
-        elif self._silent_since is None:
-            self._silent_since = now
+        elif self._silent_since is None or now - over_at > PAUSE_S:
+            self._silent_since, self._silence_told = now, False
         elif not self._silence_told and self._is_long(now - self._silent_since, trouble):
             if session.id and not session.pending:
                 return  # nobody waits yet

@@ -50,6 +50,8 @@ class Route:
         self._failed: dict[str, float] = {}
         self._refusing: set[str] = set()
         """Those that would not have us the last time that they were dialed."""
+        self._away: set[str] = set()
+        """Those that have failed without refusing us: whoever refuses us there later may be somebody else."""
         self.dial_at = 0.0
 
     @property
@@ -61,6 +63,11 @@ class Route:
     def at_first(self) -> bool:
         """Whether one was."""
         return self._tried == 1
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """Of the group, as a replica has told them last."""
+        return self._told
 
     def next(self, now: float) -> str:
         """The server to dial now: the leader, else the next that did not fail a moment ago, else just the next."""
@@ -85,6 +92,8 @@ class Route:
     def failed(self, server: str, now: float) -> None:
         """It could not be reached, or does not serve: on to the next, after a pause when all have been tried."""
         self._failed[server] = now
+        if server not in self._refusing:
+            self._away.add(server)
         if server == self._leader:
             self._leader = ""
         rounds = self._tried // len(self._servers)
@@ -99,16 +108,22 @@ class Route:
 
         Args:
             server: the one that was dialed.
-            by_group: a replica says so, and others will say the same. If not, another program has the port, and the
-                replicas that could not be reached may be back in a moment.
+            by_group: the group says so, and its other replicas will say the same. If not, a stranger has the address,
+                and the replicas that could not be reached may be back in a moment.
 
         """
         self._refusing.add(server)
         return self._refusing.issuperset(self._servers) or (by_group and self._tried >= len(self._servers))
 
+    def was_away(self, server: str) -> bool:
+        """Whether there was a time since the last connection when nobody served there, and nobody refused us."""
+        return server in self._away
+
     def succeeded(self, server: str) -> None:
         """The group has taken our session up there."""
         self._tried = 0
+        self._refusing.clear()
+        self._away.clear()
         self._failed.pop(server, None)
 
     def lost(self, now: float) -> None:

@@ -56,6 +56,9 @@ class Holds(Record):
             return own
         return max([hold for hold in list(self._by_thread.values()) if is_own(hold.session)], default=None)
 
+    def has(self, session: int) -> bool:
+        return any(hold.session == session for hold in list(self._by_thread.values()))
+
     def inner(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""
         return next((hold.inner for hold in list(self._by_thread.values()) if hold.fence == fence), 0)

@@ -19,6 +19,7 @@ from dthreading.errors import WrongGroup
 from dthreading.primitives import former, leaving, lifetimes, naming
 from dthreading.primitives.lifetimes import Leash
 from dthreading.session.calls import READ, Target
+from dthreading.wire.groups import descends
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -256,18 +257,20 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
     cluster, servers = group
     if servers and not config.is_configured():
         config.configure(servers=",".join(servers))
-    here = runtime.client().cluster
-    if here != cluster:
-        raise WrongGroup(
-            f"{described[2]} {described[1]!r} belongs to the group {cluster} ({', '.join(servers) or 'embedded'}), and"
-            f" this process is bound to the group {here}"
-        )
     namespace, name, kind, arguments, lifetime = described
-    proxy = cls.__new__(cls)
-    proxy._proxy_named = naming.Name(name, lifetime)
     create = lifetime != Lifetime.PRIVATE
     target = Target(namespace, name, kind, tuple(arguments), lifetime, create=create)
+    proxy = cls.__new__(cls)
+    proxy._proxy_named = naming.Name(name, lifetime)
     proxy._proxy_point_to(target)
+    client = runtime.client()
+    if descends(cluster, client.cluster):  # ours may have been restored since this process has last asked anything
+        client.call(target, *cls._proxy_probe, READ)
+    if (here := client.cluster) != cluster and not descends(here, cluster):
+        raise WrongGroup(
+            f"{kind} {name!r} belongs to the group {cluster} ({', '.join(servers) or 'embedded'}), and this process is"
+            f" bound to the group {here}"
+        )
     proxy._proxy_settled = True
     if servers == former.SERVERS:
         target.namespace = former.home(namespace, name, kind, lifetime)

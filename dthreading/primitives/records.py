@@ -8,6 +8,7 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
+from dthreading.connection.reporting import holders
 from dthreading.connection.runtime import client, forking_thread
 from dthreading.wire.messages import Lifetime
 
@@ -30,6 +31,10 @@ class Record:
     def __init__(self, *, outlives_proxies: bool) -> None:
         self._outlives_proxies = outlives_proxies
 
+    def has(self, session: int) -> bool:
+        """Whether something stands in it that this session was given."""
+        raise NotImplementedError
+
     def forget_all(self) -> None:
         """Nothing stands in it any more."""
         raise NotImplementedError
@@ -43,6 +48,8 @@ R = TypeVar("R", bound=Record)
 
 outliving: Final[set[Record]] = set()
 """Keeps those in which something stands, and to which a new proxy may come."""
+
+holders.append(lambda session: any(record.has(session) for record in list(outliving)))
 
 _known: Final[weakref.WeakValueDictionary[tuple[type, str, str], Record]] = weakref.WeakValueDictionary()
 _knowing: Final = _thread.RLock()  # a finalizer or signal handler may use an object for the first time inside another's

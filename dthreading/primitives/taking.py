@@ -77,6 +77,9 @@ class Taken(Record):
             given[0] = n
         return given
 
+    def has(self, session: int) -> bool:
+        return session in self._counts
+
     def forget_all(self) -> None:
         self._counts.clear()
         outliving.discard(self)

@@ -22,6 +22,7 @@ from collections import deque
 from dthreading.errors import from_wire
 from dthreading.session import words
 from dthreading.session.calls import Lane, PendingCall, Target
+from dthreading.session.endings import TAKES
 from dthreading.session.lanes import Lanes
 from dthreading.session.lease import Lease, State
 from dthreading.session.opening import Opening
@@ -60,6 +61,8 @@ class ClientSession:
         self.over = False
         """Invariant: once True, always; nothing begins or is sent, what is pending is or will be settled as lost."""
         self.why_over = ""
+        self.cut_short = False
+        """Whether its end has met a call that cannot simply be asked again."""
         self.handles: dict[Target, int] = {}
         self.news = news if news is not None else []
         self._lanes = Lanes()
@@ -383,6 +386,7 @@ class ClientSession:
         self._end(state, why)
 
     def _end(self, state: State, why: str) -> None:
+        self.cut_short = any(call.manner.on_lost != TAKES and (call.sent or call.within) for call in self.pending)
         self.over = True
         self.state = state
         self.why_over = why

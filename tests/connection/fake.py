@@ -121,6 +121,7 @@ class Fake:
         self.on_call: Callable[[Call], bool] | None = None
         """Asked before a call is applied: True swallows it."""
         self.leader = ""
+        self.members: tuple[str, ...] = ()
         self.connections = 0
         if path is None:
             self.listener = socket.create_server(("127.0.0.1", 0))
@@ -216,7 +217,7 @@ class Fake:
                 except ProtocolError:  # the client has not believed us
                     self._gone(peer)
                     return
-                peer.say(answer if answer is not None else Welcome(self.state.cluster, 1, self.leader, ()))
+                peer.say(answer if answer is not None else Welcome(self.state.cluster, 1, self.leader, self.members))
                 if answer is None:
                     peer.acceptor = None
                 elif isinstance(answer, Rejected):

@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from client_fake import Fake
+from client_fake import Fake, State
 
 from dthreading.connection.client import Client
-from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError
+from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError, WrongGroup
 from dthreading.session import ACQUIRE, READ
-from tests.connection.calling import Caller, target, until
+from dthreading.wire.messages import Close, Resume
+from tests.connection.calling import Caller, said, target, until
 from tests.connection.stranger import SORTS, Stranger
 
 MakeClient = Callable[..., Client]
@@ -75,3 +76,90 @@ def test_a_secret_that_is_wrong_is_said_though_one_replica_is_down(
     secret_file.write_text("77" * 32)
     with pytest.raises(NotAuthenticated):
         make_client(nobody, fake).call(target(), "acquire", (True, 1), ACQUIRE)
+
+
+@pytest.fixture
+def second() -> Iterator[Fake]:
+    """A replica of another group."""
+    other = Fake(State())
+    other.state.cluster = "another"
+    yield other
+    other.stop()
+
+
+def goes_away(fake: Fake, client: Client) -> None:
+    """It answers nobody any more, and the client has noticed for a whole lease."""
+    session = client._service.session
+    assert session is not None
+    fake.deaf = True
+    until(lambda: session.over)
+
+
+@pytest.mark.parametrize("secret", [None, bytes([7] * 32)], ids=["the same secret", "another secret"])
+def test_a_call_waits_on_when_one_address_is_another_groups(
+    fake: Fake, second: Fake, make_client: MakeClient, secret: bytes | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    second.secret = secret or second.secret
+    client = make_client(fake, second, lease=1.0)
+    client.call(target(), "echo", (), READ)
+    with caplog.at_level(logging.WARNING, "dthreading"):
+        goes_away(fake, client)
+        waiter, met = Caller(client, target(), "acquire", (True, 1), ACQUIRE), second.connections
+        until(lambda: second.connections > met + 2 or not waiter.is_alive())
+        fake.deaf = False
+        assert waiter.result().value == 1
+        until(lambda: any(second.address in record.getMessage() for record in list(caplog.records)))
+
+
+def test_a_call_waits_on_when_a_stranger_comes_before_the_group_was_ever_reached(
+    fake: Fake, second: Fake, make_client: MakeClient
+) -> None:
+    fake.deaf = second.deaf = True
+    second.secret = bytes([7] * 32)
+    client = make_client(fake, second, lease=1.0)
+    waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
+    until(lambda: client._service.dialer._route.was_away(second.address))
+    second.deaf = False
+    until(lambda: isinstance(client._service.dialer.trouble, NotAuthenticated))
+    met = second.connections
+    until(lambda: second.connections > met + 2 or not waiter.is_alive())
+    fake.deaf = False
+    assert waiter.result().value == 1
+
+
+def test_nobody_waits_when_all_addresses_are_another_groups(fake: Fake, make_client: MakeClient) -> None:
+    client = make_client(fake, lease=1.0)
+    client.call(target(), "echo", (), READ)
+    goes_away(fake, client)
+    fake.state.cluster, fake.deaf = "another", False
+    with pytest.raises(WrongGroup):
+        client.call(target(), "acquire", (True, 1), ACQUIRE)
+
+
+# --- a group that was made of ours is no stranger ---
+
+
+def test_no_session_and_no_id_goes_on_in_a_restored_group(fake: Fake, make_client: MakeClient) -> None:
+    """It may still know the session, but not all that was said in it; and it may give its id once more."""
+    client = make_client(fake, lease=600.0)
+    former = client.call(target(), "acquire", (True, 1), ACQUIRE).session
+    fake.state.cluster, fake.state.next_session = "fake.restored", fake.state.next_session - 1
+    fake.cut()
+    until(lambda: not client.holds_are_valid(former))
+    assert client.call(target(), "acquire", (True, 1), ACQUIRE).session != former
+    assert [close.session for close in said(fake, Close)] == [former, former]
+    assert not client.holds_are_valid(former)
+    assert client.cluster == "fake.restored"
+
+
+def test_a_copy_draws_nobody_away_from_a_group_that_lives(fake: Fake, second: Fake, make_client: MakeClient) -> None:
+    """It listens where a member did, and the client knows of the other members only because it was told."""
+    second.state.cluster, second.members = "fake", (second.address, fake.address)
+    fake.leader, fake.members = fake.address, second.members
+    client = make_client(second, lease=600.0)
+    client.call(target(), "echo", (), READ)
+    second.state.cluster, second.members = "fake.copy", (second.address,)
+    second.cut()
+    until(lambda: isinstance(client._service.dialer.trouble, WrongGroup) or said(fake, Resume))
+    client.call(target(), "echo", (), READ)
+    assert client.cluster == "fake"

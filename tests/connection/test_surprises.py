@@ -82,7 +82,7 @@ def test_an_error_that_nobody_foresaw_is_logged_once_and_ends_nothing(run: Any) 
             while tend.call_count < 5:
                 time.sleep(0.01)
         call(target(), "echo", (), READ)
-        say(*[line for line in lines if "lease" not in line])
+        say(*[line for line in lines if "lease" not in line and "has answered for" not in line])
     """)
     program.ends(says="an error in the client's service thread, which goes on trying\n")
 

@@ -155,32 +155,52 @@ def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tup
     return answers
 
 
-def test_programs_of_the_old_group_hear_that_there_is_a_new_one(three: Cluster, tmp_path: Path) -> None:
-    """And members of it that come back end, with a sentence."""
-    program = """
+def test_what_pointed_at_the_old_group_points_at_the_new_one(three: Cluster, tmp_path: Path) -> None:
+    """Programs that hold, wait or rest, and proxies in pickles and in items. Members that come back end."""
+    holds = """
+        import pickle
         lock = threading.Lock(name="lock")
+        queue.Queue(name="kept").put(("a job", lock))
         lock.acquire()
-        say("holds")
+        say(pickle.dumps(lock).hex())
         assert told() == "go"
+        queue.Queue(name="work").put("more")
         try:
             lock.release()
         except threading.LockLost:
             say("lost")
-        try:
-            lock.acquire()
-        except threading.WrongGroup as error:
-            say(error)
+        with lock:
+            say("again")
+    """
+    rests = """
+        import pickle
+        say(threading.Lock(name="lock").locked())
+        say(pickle.loads(bytes.fromhex(told())).name)
+    """
+    comes = """
+        import pickle
+        for lock in pickle.loads(bytes.fromhex(told())), queue.Queue(name="kept").get()[1]:
+            with lock:
+                assert threading.Lock(name="lock").locked()
+        say(pickle.dumps(lock).hex())
     """
     file, (node, other, _) = tmp_path / "backup", three.nodes
-    with Programs(three.client_environment(DTHREADING_LEASE="2"), tmp_path) as programs:
-        client = programs(program)
-        client.hears("holds")
+    with Programs(three.client_environment(DTHREADING_LEASE="20"), tmp_path) as programs:
+        holder = programs(holds, script="holds")
+        pickled = holder.hears()
+        resting = programs(rests, script="rests")
+        waiter = programs("say(queue.Queue(name='work').get())", script="waits")
+        resting.hears("True")
+        three.until(lambda: any(known["waiters"] for known in three.leader().ask("locks", "work")))
         backup(three, file)
         restored(three, file, node, tmp_path / "new")
-        client.tell()
-        client.hears("lost")
-        said = client.hears()
-        assert "which was given up: the new one goes on with what it had. Start this program again" in said
+        holder.tell()
+        holder.ends(says=("lost", "again"), complains="was restored as")
+        waiter.ends(says=("more",), complains="was restored as")
+        late = programs(comes, script="comes")
+        late.tell(pickled)
+        resting.tell(late.hears())
+        resting.ends(says=("lock",), complains=None)
     other.options = ("--cluster", three.servers)
     other.start(wait=False)
     assert other.wait() == 6, other.log_text()

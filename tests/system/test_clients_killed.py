@@ -271,6 +271,40 @@ def test_with_tells_of_the_loss_unless_its_body_raised(group: Group, start: Prog
     holder.ends(complains="is lost")
 
 
+@pytest.mark.parametrize(
+    ("before", "is_lost"),
+    [
+        ("with threading.Lock(name='a'): work.put(1); work.get(); work.task_done()", False),
+        ("threading.Semaphore(name='b').acquire()", True),
+        ("work.put(1); work.get()", True),
+    ],
+    ids=["nothing", "a permit", "a task"],
+)  # fmt: skip
+def test_a_loss_is_told_only_where_something_was_held(
+    group: Group, start: Programs, before: str, *, is_lost: bool
+) -> None:
+    worker = start(
+        f"""
+        import logging
+        logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+        work = queue.Queue(name="work")
+        {before}
+        say(work.qsize())
+        say(work.get())
+    """,
+        script="worker",
+        DTHREADING_LEASE=SHORT,
+    )
+    worker.hears("0")
+    group.until_waiting("work", 1)
+    worker.stop()
+    group.until(lambda: not group.row("work").get("waiting"))
+    worker.go_on()
+    start("queue.Queue(name='work').put('a job')").ends()
+    worker.ends(says=("a job",), complains="is lost" if is_lost else "is over, and held nothing")
+    assert ("ERROR" in worker.complaints()) == is_lost
+
+
 def test_jeopardy_is_a_warning_and_safety_is_told(group: Group, start: Programs) -> None:
     """While no majority is there a lease may run out; the log says so before, and when it is over."""
     holder = start(

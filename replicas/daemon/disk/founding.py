@@ -100,5 +100,5 @@ def make_group(
 def tell_next(say: Callable[[str], object], new: Path, address: str) -> None:
     """How its operator goes on from there."""
     say(f"  dthreading-server --listen {address} --data-dir {new}")
-    say("Then let newcomers on empty data directories join it, and start the programs that use it again: members and")
-    say("clients of the old group are refused.")
+    say("Then let newcomers on empty data directories join it. Members of the old group are refused; its programs")
+    say("go on with the new one where they find it at an address that they know.")
