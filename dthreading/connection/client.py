@@ -149,10 +149,10 @@ class Client(Begun):
         return not self.closed and ahead.say(self._service, call)
 
     def holds_are_valid(self, session: int) -> bool:
-        """False once that session is lost by our own clock, and then for ever."""
+        """False once that session is lost, and then for ever."""
         present = self._service.session
         if present is not None and present.id == session:
-            return present.holds(self._clock())
+            return self._service.holds(present)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
     def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
@@ -169,7 +169,10 @@ class Client(Begun):
         session = self._service.session
         if session is None:
             return State.NEW
-        if session.id and not session.over and not session.holds(self._clock()):
+        now = self._clock()
+        if session.in_doubt(now):
+            return State.JEOPARDY
+        if session.id and not session.over and not session.holds(now):
             return State.LOST
         return session.state
 
@@ -298,7 +301,7 @@ class Client(Begun):
         """The call's time is up. False: nobody says anything, and this manner of call goes without a verdict."""
         assert deadline is not None
         session = call.session
-        match when_late(call, over=session is not None and not session.holds(self._clock())):
+        match when_late(call, over=session is not None and not self._service.holds(session)):
             case Fate.LOST:
                 raise lost_by(call)
             case Fate.UNREACHABLE:

@@ -18,6 +18,7 @@ from dthreading.connection.threads import stands
 from dthreading.errors import (
     DThreadingError,
     GroupUnreachable,
+    LimitExceeded,
     NotAllowed,
     NotAuthenticated,
     ProtocolError,
@@ -228,7 +229,7 @@ class Dialer:
         self.link = self._dialing = self._held_up = None
         if session is not None:
             session.disconnected()
-        if failed and not isinstance(self.trouble, NotAllowed | NotAuthenticated | WrongGroup):
+        if failed and not isinstance(self.trouble, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup):
             self.trouble = GroupUnreachable(why)
         if not link.close():
             self._graves.append((now + GRAVE_S, link))
@@ -376,7 +377,7 @@ class Dialer:
     def _trouble(self, session: ClientSession | None, error: DThreadingError) -> None:
         """What waiting cannot mend is told to those who wait, unless there is a session to save."""
         self.trouble = error
-        if isinstance(error, NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
+        if isinstance(error, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
             hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
             if hopeless and session is not None:
                 session.refuse(error)

@@ -22,13 +22,16 @@ from dthreading.connection import reading
 from dthreading.connection.dialing import Dialer
 from dthreading.connection.finding import Finder
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
+from dthreading.connection.presence import present_nonce
 from dthreading.connection.reporting import Reporter
 from dthreading.connection.serving import NEVER, Served
 from dthreading.connection.stumbling import Stumbles
 from dthreading.connection.system import poll as new_poll
+from dthreading.connection.system import sleep
 from dthreading.connection.unused import Unused
 from dthreading.connection.waking import Waker
 from dthreading.session import Carrier, ClientSession, PendingCall, Target
+from dthreading.wire.processes import fresh_nonce
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,6 +45,12 @@ ASIDE_PER_LEASE: Final = 8
 
 STOP_S: Final = 2.0
 """How long to wait for the service thread's end. It never blocks, so this is for a machine that is out of breath."""
+
+DOUBT_S: Final = 0.005
+"""How often a caller looks whether the group has said what became of a session that has stood still."""
+
+WATCHED_DOUBT_S: Final = 0.2
+"""The most that `on_lost` is put off for that word: whoever sets it wants the work to stop when the lock is gone."""
 
 
 def _luck() -> float:
@@ -68,11 +77,13 @@ class Service(Served):
         self._settings = settings
         self._label = label
         self._clock = clock
+        self._doubt_s = min(settings.patience, NEVER if settings.on_lost is None else WATCHED_DOUBT_S)
+        self._nap: Callable[[float], object] = sleep
         self._waker = Waker()
         self.wake = self._waker.wake
         """Any thread: the service thread shall look."""
         self._finder = Finder(settings, _luck, self.wake)
-        self.dialer = Dialer(self._finder, settings.lease)
+        self.dialer = Dialer(self._finder, settings.lease, fresh=present_nonce if settings.embedded else fresh_nonce)
         self._requests: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._unused = Unused()
         self._reporter = Reporter(settings)
@@ -120,14 +131,26 @@ class Service(Served):
         self.start()
         self.wake()
 
+    def holds(self, session: Carrier) -> bool:
+        """Whether what it was granted is still its own. A process that has stood still waits for the group to say."""
+        if session.runs(self._clock()):
+            return True
+        for _ in range(0 if self.is_served_here() or not self.threaded else int(self._doubt_s / DOUBT_S)):
+            if not session.in_doubt(self._clock()):
+                break
+            self.wake()
+            self._nap(DOUBT_S)
+        return session.holds(self._clock())
+
     def received(self, call: PendingCall) -> bool:
         """The caller is about to leave with the item that it has got. What says so leaves before. False: this process
         has slept over it, and it has gone back.
         """
-        link, session = self.dialer.link, call.session
-        if session is None or not session.holds(self._clock()):
+        session = call.session
+        if session is None or not self.holds(session):
             call.lost = True
             return False
+        link = self.dialer.link
         if link is not None:  # else the next connection begins with it
             more = session.received(call)
             link.flush_last(NO_SIGNAL if more else NO_HURRY)
@@ -178,7 +201,8 @@ class Service(Served):
             self._keeper.crowd(now)
         if session is not None:
             session.tick(now)
-            self._reporter.report(session)
+            if not session.in_doubt(now):
+                self._reporter.report(session)
             self._reporter.report_silence(session, now, self.dialer.trouble)
         self.dialer.tend(session, now)
         self._pass_on(session)
@@ -256,7 +280,12 @@ class Service(Served):
             settings = self._settings
             ttl_ms = int(settings.lease * 1000)
             session = self.session = ClientSession(
-                namespace=settings.namespace, label=self._label, ttl_ms=ttl_ms, news=self._news, former=session
+                namespace=settings.namespace,
+                label=self._label,
+                ttl_ms=ttl_ms,
+                news=self._news,
+                former=session,
+                doubt_s=self._doubt_s,
             )
         return session
 

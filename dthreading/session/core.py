@@ -7,7 +7,8 @@ A call travels on a *lane*, borrowed for it alone; (session, lane, number) names
 Many threads use one session and share no lock, because a call may be made inside any other call of the same thread (a
 signal handler, `__del__`), where a lock of ours would be held for ever. So the methods are of two sorts:
 
-- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds`): they touch their own lane, and C-atomic containers.
+- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds` and its kin): they touch their own lane, and C-atomic
+  containers.
 - *one thread* (all others): they belong to whoever serves the connection, one at a time.
 
 What both sorts touch is ordered so that no interleaving hurts: a call is published in its lane *before* the way out is
@@ -31,6 +32,7 @@ from dthreading.session.words import CALL_TAG, arrival, attach, check_opened, ch
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
+from dthreading.wire.nonces import is_marked
 
 __all__ = ["ClientSession"]
 
@@ -44,6 +46,7 @@ class ClientSession:
         ttl_ms: the lease that is asked for.
         news: takes the calls whose waiters should look: settled, or heard to be parked. Whoever wakes them clears it.
         former: the client's last session, which is over. The group ends it before it opens this one.
+        doubt_s: how long a process that has stood still over its lease waits to hear that it was spared.
 
     """
 
@@ -55,6 +58,7 @@ class ClientSession:
         ttl_ms: int,
         news: list[PendingCall] | None = None,
         former: ClientSession | None = None,
+        doubt_s: float = 0.0,
     ) -> None:
         self.id = 0
         self.state = State.NEW
@@ -69,6 +73,9 @@ class ClientSession:
         self.in_flight, self.lent = self._lanes.in_flight, self._lanes.lent
         self.opening: Opening = Opening(ttl_ms, namespace, label, former.opening if former else None, self._lanes.taken)
         self._lease = Lease(ttl_ms / 1000, 0.0)
+        self._doubt_s = doubt_s
+        self._doubted: deque[wire.Reply] = deque()
+        """What came while the lease was in doubt: it counts once that runs again."""
         # The way out. Invariant: _ready is _outbox once the group has taken us up on this connection, else None.
         self._outbox: deque[bytes] | None = None
         self._ready: deque[bytes] | None = None
@@ -126,7 +133,7 @@ class ClientSession:
             return True
         if self._unproved and not self._unproved.keys().isdisjoint((call.target, *call.others)):
             return False
-        if not self.holds(now) or not is_sound(reply):
+        if not self.runs(now) or not is_sound(reply):
             return False
         call.heard(reply, now)
         return True
@@ -157,6 +164,14 @@ class ClientSession:
     def holds(self, now: float) -> bool:
         """Whether what this session was granted is still its own, by our own clock. False is final."""
         return self.id != 0 and not self.over and self._lease.valid(now)
+
+    def runs(self, now: float) -> bool:
+        """As `holds`, but False is not final where the lease is in doubt."""
+        return self.id != 0 and not self.over and self._lease.runs(now)
+
+    def in_doubt(self, now: float) -> bool:
+        """Whether this process has stood still over its lease, and the group may yet say that it goes on."""
+        return not self.over and self._lease.in_doubt(now)
 
     # --- one thread: calls ---
 
@@ -281,20 +296,24 @@ class ClientSession:
             ProtocolError: it means nothing. Nothing was changed by it, and the connection is of no more use.
 
         """
-        if type(message) is wire.Reply and self.holds(now):
+        if type(message) is wire.Reply and self.runs(now):
             self._replied(message, now)  # time alone changes nothing for it while the lease runs
             return
         self.tick(now)
         if self.over:
             return
         match message:
+            case wire.Reply() if self.id:
+                self._doubted.append(message)
             case wire.Alive(session=session, beat=beat) if session == self.id:
                 if self._lease.acknowledged(beat, now):
                     self.state = State.CONNECTED
                     self._unanswered.acknowledged(beat)
+                    while self._doubted and self.runs(now):
+                        self._replied(self._doubted.popleft(), now)
             case wire.Opened(nonce=nonce, session=session) if nonce == self.opening.nonce and not self.id:
                 check_opened(message)
-                self._lease = Lease(message.ttl_ms / 1000, self.opening.since)
+                self._lease = Lease(message.ttl_ms / 1000, self.opening.since, self._doubt_s if is_marked(nonce) else 0)
                 self.id = self.opening.session = session
                 self.state = State.CONNECTED
                 self._take_up(now)
@@ -309,7 +328,8 @@ class ClientSession:
         """Time has passed. Any time; idempotent."""
         if self.over or not self.id:
             return
-        if not self._lease.valid(now):
+        self._lease.look(now)
+        if not (self._lease.in_doubt(now) or self._lease.valid(now)):
             self._leave(State.LOST, "no keepalive was acknowledged for a whole lease")
         elif self._lease.in_jeopardy(now):
             self.state = State.JEOPARDY

@@ -3,16 +3,23 @@
 the time of the start, since numbers are given out again.
 """
 
-# ruff: noqa: PTH116, UP020, UP029 - pathlib costs more than the reading; and tests that replace the builtin `open` mean
-# files of their own
+# ruff: noqa: PTH108, PTH115, PTH116, PTH208, UP020, UP029 - pathlib costs more than the reading; and tests that
+# replace the builtin `open` mean files of their own
 
+import contextlib
 import os
 from io import open
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from dthreading.wire.nonces import RANDOM_BYTES, nonce
+from dthreading.wire.nonces import RANDOM_BYTES, home_in, marked, nonce, process_in
 
-__all__ = ["Process", "find", "fresh_nonce", "home", "is_alive"]
+__all__ = ["PRESENT", "Process", "contained", "find", "fresh_nonce", "home", "is_alive", "lock_file", "nonce_of"]
+
+PRESENT: Final = "present"
+"""The folder in the embedded group's directory in which each program that runs has locked a file."""
+
+NEWEST: Final = 200
+"""Among so many processes that of a session in a container is looked for, which takes up to a millisecond."""
 
 
 class Process(NamedTuple):
@@ -41,8 +48,12 @@ class Process(NamedTuple):
 
 def find(pid: int) -> Process | None:
     """The process with that number, if there is one that still runs."""
+    return _read(pid, f"/proc/{pid}/stat")
+
+
+def _read(pid: int, path: str) -> Process | None:
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
+        with open(path, "rb") as file:
             # The second field is the program's name in parentheses, and may hold anything.
             fields = file.read().rpartition(b")")[2].split()
     except OSError:
@@ -67,7 +78,52 @@ def home() -> bytes:
 
 def fresh_nonce() -> bytes:
     """For a session of this process."""
-    return nonce(os.urandom(RANDOM_BYTES), home(), os.getpid())
+    return nonce_of(_read(os.getpid(), "/proc/self/stat") or Process(os.getpid(), 0, 0, 0))
+
+
+def nonce_of(process: Process) -> bytes:
+    """For a session of that one."""
+    return nonce(marked(os.urandom(RANDOM_BYTES), process.began, process.stack), home(), process.pid)
+
+
+def contained(nonce: bytes) -> int:
+    """Our number of the session's process, where that runs in a container which we can look into; else 0."""
+    boot, _, space = home_in(nonce).partition(b" ")
+    if not boot or boot != home().partition(b" ")[0]:
+        return 0
+    inside = b"%d" % process_in(nonce, home_in(nonce))
+    with contextlib.suppress(OSError):
+        if os.readlink("/proc/self") != str(os.getpid()):
+            return 0  # /proc has the numbers of another container
+        for pid in sorted(map(int, filter(str.isdecimal, os.listdir("/proc"))), reverse=True)[:NEWEST]:
+            with contextlib.suppress(OSError):  # it has ended, or is another user's
+                if b"%d" % os.stat(f"/proc/{pid}/ns/pid").st_ino == space and _innermost_number(pid) == inside:
+                    return pid
+    return 0
+
+
+def _innermost_number(pid: int) -> bytes | None:
+    with open(f"/proc/{pid}/status", "rb") as file:
+        return next((line.split()[-1] for line in file if line.startswith(b"NSpid:")), None)
+
+
+def lock_file(path: str) -> int:
+    """Makes it, and returns a descriptor that has a shared lock on it.
+
+    Raises:
+        OSError: it cannot be made or locked, and is not there.
+
+    """
+    import fcntl  # noqa: PLC0415 - not every system has it
+
+    descriptor = os.open(path, os.O_RDONLY | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        os.unlink(path)
+        raise
+    return descriptor
 
 
 def _strings(path: str) -> list[str]:

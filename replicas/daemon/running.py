@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.processes import home
+from dthreading.wire.processes import contained, home
 from replicas.daemon.disk.opening import ending_with_storage, open_storage
 from replicas.daemon.disk.snapshotting import restored
 from replicas.daemon.entering.beginning import beginning
@@ -246,7 +246,7 @@ class _Service:
             seeds=admission.seeds,
             wall=lambda: time.time_ns() // 1_000_000,
         )
-        core.lives_in(home())
+        core.lives_in(home(), contained)
         core.sharing.shares = Shares.of(self._options.calls_per_second_max, self._options.queued_mb_max)
         log.info("recovered: applied up to slot %d of %d", core.machine.applied, core.paxos.chosen)
         return core

@@ -42,6 +42,8 @@ def called(core: Replica, connection: int, call: Call, body: bytes) -> Said | No
         return None
     if core._leadership is None or core.machine.classes.definitions:
         return None
+    if core._leadership.sparing.spared and core._leadership.sparing.in_the_way_of(call):
+        return None
     said = core.paxos.propose_alone(body)
     if said is not None:
         link.unasked -= 1

@@ -6,7 +6,7 @@ The layer below core.py: it knows connections, the state and who is a member, an
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX, OP_BYTES_MAX
@@ -42,9 +42,9 @@ class Hosted:
         # Kept until the connection has ended: what is still read from one that was hung up has no more rights.
         self._rights: dict[int, Rights] = {}
 
-    def lives_in(self, home: bytes) -> None:
-        """Before anything else: what this process has in common with others of its machine; see `nonces`."""
-        self._neighbours = Neighbours(home)
+    def lives_in(self, home: bytes, contained: Callable[[bytes], int] | None = None) -> None:
+        """Before anything else: what this process has in common with others of its machine; see `Neighbours`."""
+        self._neighbours = Neighbours(home, contained)
         self._output.processes |= self._neighbours.exchanged(self.machine)
 
     def client_may(self, connection: int, rights: Rights) -> None:
@@ -131,6 +131,7 @@ class Hosted:
 
     def _speaks_for(self, connection: int, session: int) -> None:
         """A session has one mouth: its client's newest connection, whether opened again there or resumed."""
+        self._output.processes |= self._neighbours.look_for(session, self.machine.sessions[session].nonce)
         self._neighbours.came(session, self.machine.sessions[session].epoch)
         former = self._hosting.bind(connection, session)
         if former is not None:

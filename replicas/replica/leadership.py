@@ -8,15 +8,18 @@ replicated: what a lease's end means is decided by apply, from the `Expire` entr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
+from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call
 from replicas.machine import commands
 from replicas.machine.core import Effects, Machine
 from replicas.paxos.types import Ballot
 from replicas.replica.leases import LATE_MS, Leases
 from replicas.replica.silence import Silence
+from replicas.replica.sparing import LOOK_MS, Sparing
 
 __all__ = ["ENDED_AT_ONCE", "Leadership", "PendingKeepalive", "Reading"]
 
@@ -71,6 +74,7 @@ class Leadership:
         # Sessions that an Expire was proposed for. From then on nothing of them is acknowledged: a client whose
         # keepalive came after it must not believe in a lease that the log is about to end.
         self._doomed: set[int] = set()
+        self.sparing = Sparing(machine)
         self._waiting: list[Reading] = []
         self._silence = silence
         self._unlogged: dict[int, PendingKeepalive] = {}
@@ -93,6 +97,7 @@ class Leadership:
         for session in effects.ended:
             self._doomed.discard(session)
             self._sessions.drop(session)
+            self.sparing.spared.pop(session, None)
         for namespace in effects.idle:
             self._namespaces.renew(namespace, now_ms, self._namespace_term_ms)
         logged = [self._unlogged.pop(session, None) for session in effects.heard or ()]
@@ -138,8 +143,9 @@ class Leadership:
         parts = [tuple(sessions[start : start + HEARD_AT_ONCE]) for start in starts]
         return [commands.codec.encode(commands.Hears(part, *self._ballot)) for part in parts]
 
-    def expired(self, now_ms: int, late_ms: int) -> list[bytes]:
-        """What is to be proposed since leases have run out; `late_ms` is by how much this look comes too late.
+    def expired(self, now_ms: int, late_ms: int, is_here: Callable[[int], bool] = lambda _: False) -> list[bytes]:
+        """What is to be proposed since leases have run out; `late_ms` is by how much this look comes too late, and
+        `is_here` says whether a session's client is connected to this replica.
 
         A leader that was paused was not listening: the pause is added to every deadline, and nobody is expired before
         the sockets are drained, for the keepalive that is waited for may lie in them.
@@ -151,14 +157,29 @@ class Leadership:
         proposals: list[bytes] = []
         for session in self._sessions.due(now_ms, ENDED_AT_ONCE):
             known = self._machine.sessions.get(session)
-            if known is not None:
-                self._doomed.add(session)
-                proposals.append(commands.codec.encode(commands.Expire(session, known.epoch, *self._ballot)))
+            if known is not None and self.sparing.spares(known, now_ms, is_here=is_here(session)):
+                self._sessions.renew(session, now_ms, LOOK_MS)
+            elif known is not None:
+                proposals.append(self._doom(session))
         for namespace in self._namespaces.due(now_ms, ENDED_AT_ONCE):
             epoch = self._machine.idle_namespaces.get(namespace)
             if epoch is not None:
                 proposals.append(commands.codec.encode(commands.Reset(namespace, epoch, *self._ballot)))
         return proposals
+
+    def ahead_of(self, bodies: Iterable[bytes]) -> list[bytes]:
+        """What is to be proposed before these commands: the ends of the spared sessions that are in their way."""
+        ends: list[bytes] = []
+        for body in bodies:
+            with suppress(ProtocolError):  # apply makes nothing of it either
+                ends += map(self._doom, self.sparing.in_the_way_of(commands.codec.decode(body)))
+        return ends
+
+    def _doom(self, session: int) -> bytes:
+        self._doomed.add(session)
+        self._sessions.drop(session)
+        self.sparing.spared.pop(session, None)
+        return commands.codec.encode(commands.Expire(session, self._machine.sessions[session].epoch, *self._ballot))
 
     def endangered(self, sessions: Iterable[int], now_ms: int) -> int:
         """How many of these were not heard of for half a lease: their clients take them for endangered, too."""
@@ -170,6 +191,7 @@ class Leadership:
         self._renew(session, now_ms)
 
     def _renew(self, session: int, heard_ms: int) -> None:
+        self.sparing.spared.pop(session, None)
         known = self._machine.sessions.get(session)
         if known is not None:
             self._sessions.renew(session, heard_ms, known.ttl_ms)

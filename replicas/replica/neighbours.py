@@ -40,11 +40,14 @@ class Neighbours:
 
     Args:
         home: of this replica's process; see `nonces`.
+        contained: of a nonce with another home, the number that its process has here, where it is in a container that
+            this replica can look into; else 0.
 
     """
 
-    def __init__(self, home: bytes = b"") -> None:
+    def __init__(self, home: bytes = b"", contained: Callable[[bytes], int] | None = None) -> None:
         self._home = home
+        self._contained = contained
         self._living: set[int] = set()
         self._came: dict[int, int] = {}
         """The epoch that a session had when its client came to this replica last."""
@@ -59,6 +62,12 @@ class Neighbours:
         """An entry was applied. Returns the same."""
         opened = [(session, process_in(nonce, self._home)) for session, nonce in effects.opened]
         return self._changed(opened, self._living.intersection(effects.ended))
+
+    def look_for(self, session: int, nonce: bytes) -> dict[int, int]:
+        """Its client has come to this replica, perhaps out of a container on its machine. Returns the same."""
+        if self._contained is None or session in self._living:
+            return {}
+        return self._changed([(session, self._contained(nonce))], set())
 
     def _changed(self, opened: list[tuple[int, int]], ended: set[int]) -> dict[int, int]:
         news = {session: process for session, process in opened if process and session not in self._living}

@@ -87,7 +87,7 @@ def test_a_session_that_comes_in_jeopardy_is_given_time_for_a_keepalive(monkeypa
     """Its whole attempt may have gone by until it was taken up: dropped at once, it would never be safe again."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test", lease=6.0))
     monkeypatch.setattr(dialer, "_dial", lambda *_: None)
-    session: Any = SimpleNamespace(ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None)
+    session: Any = SimpleNamespace(id=1, ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None)
     link: Any = SimpleNamespace(
         name="one",
         peer="one",
@@ -110,7 +110,9 @@ def test_a_server_far_away_is_given_the_time_that_its_answer_takes(secret_file: 
     the next connection comes about at the first try.
     """
     settings = Settings(servers=("192.0.2.1:7450",), namespace="test", lease=2.0, secret=secret_file)
-    session: Any = SimpleNamespace(ready=False, over=False, state=SessionState.CONNECTED, disconnected=lambda: None)
+    session: Any = SimpleNamespace(
+        id=1, ready=False, over=False, state=SessionState.CONNECTED, disconnected=lambda: None
+    )
     tries: list[float] = []
     now = 0.0
 
@@ -215,7 +217,10 @@ def test_who_slept_through_his_lease_hears_of_the_loss(make_client: MakeClient, 
     """The caller may look at the clock before the service thread does: its time is up, and so is the session's."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), manner)
-    call.session, call.sent = SimpleNamespace(why_over="", holds=lambda _: False), True  # type: ignore[assignment]
+    call.session, call.sent = (
+        SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False),
+        True,
+    )  # type: ignore[assignment]
     with pytest.raises(told):
         client._verdict(call, Deadline(-1.0, 0.0, client._clock()))
 
@@ -225,7 +230,7 @@ def test_an_item_that_was_slept_over_is_asked_for_again(make_client: MakeClient)
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
     call.heard(Reply(0, 1, int(Status.OK), b"item"), 1000.0)
-    call.session = SimpleNamespace(why_over="", holds=lambda _: False)  # type: ignore[assignment]
+    call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
     assert not client._service.received(call)
     assert client._failure(call, None) is _AGAIN
 

@@ -309,6 +309,17 @@ def test_strangers_make_room_for_clients() -> None:
     run(story, most=8)
 
 
+def test_one_client_too_many_hears_why() -> None:
+    async def story(bench: Bench) -> None:
+        healthy = await bench.connect()
+        await healthy.shake_hands()
+        late = await bench.connect()
+        assert await late.shake_hands() == Rejected("limit", "1 connections are the most (--connections-max)")
+        assert await healthy.is_served(1)
+
+    run(story, most=1)
+
+
 def test_a_client_that_does_not_read_is_cut(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(clients_module, "UNREAD_BYTES_MAX", 100_000)
 

@@ -82,7 +82,7 @@ def test_a_stopped_holder_is_not_dead_and_one_that_was_executed_anew_holds_nothi
     )
     anew.hears("holds")
     anew.tell()
-    anew.hears("holds")  # the lease of what it was is over
+    anew.hears("holds")
     bystander = start(HOLD.replace("orders", "bystander") + "    told()\n", script="bystander", DTHREADING_LEASE=NEVER)
     bystander.hears("holds")
     bystander.kill()
@@ -264,7 +264,7 @@ def test_with_tells_of_the_loss_unless_its_body_raised(group: Group, start: Prog
     for outcome in ("LockLost", "KeyError"):
         holder.hears("holds")
         holder.stop()
-        group.until_free("orders")
+        start(WAIT, script="waiter").ends(says=("True",))
         holder.go_on()
         holder.tell()
         holder.hears(outcome)
@@ -298,7 +298,8 @@ def test_a_loss_is_told_only_where_something_was_held(
     worker.hears("0")
     group.until_waiting("work", 1)
     worker.stop()
-    group.until(lambda: not group.row("work").get("waiting"))
+    with start("while not queue.Queue(name='work').qsize(): time.sleep(0.02)", script="asker"):  # or it is spared
+        group.until(lambda: not group.row("work").get("waiting"))
     worker.go_on()
     start("queue.Queue(name='work').put('a job')").ends()
     worker.ends(says=("a job",), complains="is lost" if is_lost else "is over, and held nothing")
@@ -408,7 +409,7 @@ def test_a_process_that_must_not_go_on_is_ended(
     )
     program.hears("holds")
     program.stop()
-    group.until_free("orders")
+    start(WAIT, script="waiter").ends(says=("True",))
     program.go_on()
     program.ends(status, complains=complaint)
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
 from replicas.daemon.neighbours.former import Former
+from replicas.daemon.neighbours.presence import Presence
 from replicas.daemon.neighbours.programs import Programs
 from replicas.daemon.server import Daemon
 
@@ -23,6 +24,9 @@ NEVER_MS: Final = 1 << 60
 LOOK_S: Final = 1.0
 """How often to look for namespaces whose programs have gone. Whoever comes to one before that finds it as new, too."""
 
+SWEEP_S: Final = 60.0
+"""How often the empty files of programs that have ended are removed."""
+
 
 class EmbeddedDaemon(Daemon):
     """See above. The arguments are `Daemon`'s."""
@@ -31,6 +35,10 @@ class EmbeddedDaemon(Daemon):
         super().__init__(*arguments, **more)
         self._programs = Programs(self.options.lease_s)
         self._former: Former | None = None
+        assert self.options.data_dir is not None
+        self._presence = Presence(self.options.data_dir.parent)
+        self._sweep_at_s: float | None = None
+        """None until the first client has its session, and the state is as the last life of this replica left it."""
 
     def start(self) -> None:
         super().start()
@@ -38,6 +46,8 @@ class EmbeddedDaemon(Daemon):
 
     def client_said(self, connection: int, message: ToReplica, body: bytes) -> None:
         if self.core is not None:
+            if self._sweep_at_s is None and not isinstance(message, Open | Resume | Query):
+                self._end_the_absent()
             match message:
                 case Attach(namespace=namespace):
                     self._used(connection, namespace)
@@ -61,6 +71,15 @@ class EmbeddedDaemon(Daemon):
                     raise ProtocolError("home takes a path, a name, a kind and a project")
         else:
             super().asked(connection, query, body)
+
+    def _end_the_absent(self) -> None:
+        """Programs that have ended since the last life of this replica keep nobody waiting for their leases."""
+        assert self.core is not None
+        self._sweep_at_s = 0.0
+        for session in self.core.machine.sessions.values():
+            if self.core.connection(session.id) is None and self._presence.has_ended(session.nonce):
+                self._wake()
+                self.core.expire(session.id)
 
     def _used(self, connection: int, namespace: str) -> None:
         """A program comes to it. What others have left there is put back first."""
@@ -96,6 +115,9 @@ class EmbeddedDaemon(Daemon):
         if self.core is not None and not self._failed:
             for namespace in list(self.core.machine.idle_namespaces):
                 self._put_back(namespace)
+            if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:
+                self._sweep_at_s = time.monotonic() + SWEEP_S
+                self._presence.sweep(session.nonce for session in self.core.machine.sessions.values())
 
     def _left_by(self, pid: int) -> list[tuple[str, str, int]]:
         """The unnamed queues that end with that process although there are items in them: (kind, name, items)."""

@@ -231,7 +231,21 @@ class Clients:
         # A stranger makes room before anybody who showed that he may be here.
         self.made_room += 1
         oldest = next(iter(self._strangers))
-        self._forget_stranger(oldest, f"made room: {self.most} connections are the most (--connections-max)")
+        if oldest is connection:
+            connection.is_surplus = True  # he hears why, if he may know; the next one takes his place
+        else:
+            self._forget_stranger(oldest, f"made room: {self.most} connections are the most (--connections-max)")
+
+    def refuses(self, connection: _Accepted) -> bool:
+        """Its handshake is done. Ends it if there was no room when it came, and there is none now."""
+        if not connection.is_surplus or len(self._all) <= self.most:
+            return False
+        why = f"{self.most} connections are the most (--connections-max)"
+        if connection.role is Role.CLIENT:
+            connection.send(encode(Rejected("limit", why)))
+        self.complain(connection, why)
+        connection.hang_up()
+        return True
 
     def _forget_stranger(self, connection: _Accepted, why: str) -> None:
         del self._strangers[connection]
@@ -264,7 +278,7 @@ def _instead_of(message: ToClient, size: int) -> ToClient:
 class _Accepted(Connection):
     """One accepted connection, from the first byte on."""
 
-    __slots__ = ("_acceptor", "_clients", "grant", "key", "name", "number", "questions", "rights", "role")
+    __slots__ = ("_acceptor", "_clients", "grant", "is_surplus", "key", "name", "number", "questions", "rights", "role")
 
     def __init__(self, clients: Clients) -> None:
         super().__init__(clients.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
@@ -278,6 +292,8 @@ class _Accepted(Connection):
         """In the certificate that let it in, if there is one."""
         self.rights = Rights()
         self.grant: Grant | None = None
+        self.is_surplus = False
+        """Whether all places were taken when it came, and none by a stranger."""
         self.questions = 0
         """Those of an operator that are not answered yet."""
         self.got = self._shake_hands
@@ -329,6 +345,8 @@ class _Accepted(Connection):
         self.key, self.grant, self.rights = acceptor.key, acceptor.grant, acceptor.rights
         self.is_old = acceptor.is_old
         if clients.end_if_outdated(self, time.time()):  # the files have changed since its first word
+            return
+        if clients.refuses(self):
             return
         self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is Role.REPLICA else limits.COMMAND_BYTES_MAX)
         self.send(encode(clients.host.welcome()))

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process that has executed another program: the sessions of the one before are over, on whatever machine it runs.
+
+The nonces say that two sessions are of one process and of two programs, but not which of these came first: the `Open`
+of the first may be late. The connections do, where both came to this replica, since a client says nothing before its
+connection is accepted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dthreading.wire.nonces import program_in
+from replicas.machine.sessions import Session, Sessions
+
+__all__ = ["Successors"]
+
+
+class _Came(NamedTuple):
+    session: int
+    epoch: int
+    connection: int
+    program: bytes
+
+
+class Successors:
+    """The sessions that have come to this replica, by process."""
+
+    def __init__(self) -> None:
+        self._came: dict[tuple[str, bytes], list[_Came]] = {}
+
+    def came(self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]) -> list[int]:
+        """Its client speaks on that connection from now on. Returns the sessions that it follows, and that have said
+        all they had to say: their last connections were to this replica, and have ended.
+        """
+        known = program_in(session.nonce)
+        if known is None:
+            return []
+        if len(self._came) > 2 * len(sessions):
+            self._came = {key: all_ for key, all_ in self._came.items() if any(one.session in sessions for one in all_)}
+        key = session.namespace, known.process  # whoever may use one namespace alone ends nobody in another
+        others = [
+            other
+            for other in self._came.get(key, ())
+            if other.session in sessions and sessions[other.session].epoch == other.epoch
+        ]
+        self._came[key] = [*others, _Came(session.id, session.epoch, connection, known.program)]
+        return [
+            other.session
+            for other in others
+            if other.program != known.program and other.connection < connection and not is_here(other.session)
+        ]

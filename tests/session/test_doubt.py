@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process that has stood still over its lease relies on nothing until the group has said that it may."""
+
+from __future__ import annotations
+
+from collections import deque
+
+import pytest
+
+from dthreading.session import ClientSession, PendingCall, Target
+from dthreading.session.calls import ACQUIRE
+from dthreading.wire import messages as wire
+from dthreading.wire.nonces import marked
+
+NONCE = marked(bytes(16), 1, 16)
+
+
+@pytest.fixture
+def session() -> ClientSession:
+    """Opened at 0, with a lease of 10 seconds; its first keepalive is on its way."""
+    made = ClientSession(namespace="", label="", ttl_ms=10_000, doubt_s=2.0)
+    made.connected(deque(), NONCE, 0.0)
+    made.step(wire.Opened(NONCE, 5, 10_000), 0.0)
+    return made
+
+
+@pytest.mark.parametrize("word", [wire.Alive(5, 2), wire.Ended(5)])
+def test_a_grant_that_it_slept_over_counts_once_a_new_keepalive_is_acknowledged(
+    session: ClientSession, word: wire.Message
+) -> None:
+    call = PendingCall(Target("", "x", "Lock", (), 0), "acquire", (True, 1), ACQUIRE)
+    session.submit(call)
+    for old in (wire.Reply(0, 1, 0, 77), wire.Alive(5, 1)):
+        session.step(old, 60.0)
+        assert (call.settled, session.runs(60.0), session.in_doubt(60.0)) == (False, False, True)
+    session.step(word, 60.1)
+    is_spared = type(word) is wire.Alive
+    assert (call.settled, call.lost, session.holds(60.1)) == (True, not is_spared, is_spared)
+
+
+def test_the_doubt_has_an_end(session: ClientSession) -> None:
+    session.tick(60.0)
+    assert session.next_at(60.0) == 62.0
+    session.step(wire.Alive(5, 2), 62.0)
+    assert session.over
+
+
+def test_who_has_seen_the_danger_has_no_doubt(session: ClientSession) -> None:
+    """It is cut off, and has to know of its loss before the group gives anything away."""
+    session.tick(5.0)
+    session.tick(9.9)
+    assert session.over
+
+
+def test_who_was_told_of_a_loss_is_not_told_otherwise_later(session: ClientSession) -> None:
+    session.tick(60.0)
+    assert not session.holds(60.0)
+    session.step(wire.Alive(5, 2), 60.1)
+    assert not session.holds(60.1)

@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that start again get in at once, those that stood still go on, and a daemon holds what it takes itself."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.programs import Group, Program, Programs, home_of_a_user, processes_with, until, without_a_group
+
+NEVER = "600"
+"""A lease that no test waits for."""
+
+TRY = """
+    lock = threading.Lock(name="only one")
+    say(lock.acquire(blocking=False))
+"""
+
+
+@pytest.fixture
+def alone(tmp_path: Path) -> Iterator[Programs]:
+    """Starts programs with nothing configured."""
+    with home_of_a_user() as home, Programs(without_a_group(home, DTHREADING_LEASE=NEVER), tmp_path) as programs:
+        yield programs
+
+
+@pytest.mark.parametrize("group_is", ["embedded", "configured"])
+def test_a_program_that_executes_itself_anew_gets_in_at_once(group_is: str, request: pytest.FixtureRequest) -> None:
+    again = """
+    if len(sys.argv) < 3:
+        os.execve(sys.executable, [sys.executable, *sys.argv, "again"], dict(os.environ))
+    """
+    start = request.getfixturevalue("alone" if group_is == "embedded" else "start")
+    start(TRY + again, DTHREADING_LEASE=NEVER).ends(says=("True", "True", "True"))
+
+
+def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Program:
+    """The first process of a new container, all of which ends when that is killed."""
+    unshare = [shutil.which("unshare") or "false", "-Urpf", "--mount-proc", "--kill-child"]
+    if subprocess.run([*unshare, "true"], check=False, capture_output=True).returncode:
+        pytest.skip("this machine makes no namespaces")
+    boot = start.folder / "boot_id"
+    boot.write_text(f"{uuid.uuid4()}\n")
+    first = f"mount --bind {boot} /proc/sys/kernel/random/boot_id && " if booted_anew else ""
+    command = [*unshare, "sh", "-c", f'{first}exec "$@"', "sh", sys.executable]
+    enter = f"import os, sys; os.execv({command[0]!r}, {command!r} + sys.argv[1:])"
+    return start(lines, options=("-c", enter), DTHREADING_LEASE=NEVER)
+
+
+def _until_no_replica(start: Programs) -> None:
+    until(lambda: not processes_with("--embedded", start.environment["HOME"]))
+
+
+@pytest.mark.parametrize("booted_anew", [False, True])
+def test_the_next_container_gets_in_at_once(alone: Programs, booted_anew: bool) -> None:
+    """The embedded group has ended with the last one."""
+    first = contained(alone, TRY + "    told()\n")
+    first.hears("True")
+    first.kill()
+    _until_no_replica(alone)
+    contained(alone, TRY, booted_anew=booted_anew).ends(says=("True",))
+
+
+@pytest.mark.parametrize("holder_is", ["in a container", "without descriptors"])
+def test_a_holder_that_lives_keeps_its_lock_from_a_new_replica(alone: Programs, holder_is: str) -> None:
+    """Though it cannot speak for itself: its main thread waits in C, and lets no other run."""
+    first = contained(alone, TRY.replace("only one", "another") + "    told()\n")
+    first.hears("True")
+    stands = "    import ctypes\n    say('stands')\n    ctypes.PyDLL(None).getchar()\n"
+    if holder_is == "in a container":
+        holder = contained(alone, TRY + stands)
+    else:
+        holder = alone(TRY + "    os.closerange(3, 1024)\n" + stands)
+    holder.hears("True", "stands")
+    first.kill()
+    _until_no_replica(alone)
+    alone(TRY).ends(says=("False",))
+
+
+def test_a_replica_outside_sees_a_container_end(group: Group, start: Programs) -> None:
+    first = contained(start, TRY + "    told()\n")
+    first.hears("True")
+    first.kill()
+    group.until_free("only one")
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
+def test_who_stood_still_goes_on_with_what_nobody_asked_for(group: Group, start: Programs, kind: str) -> None:
+    """With the same fence, and another thread of it goes on waiting."""
+    holder = start(
+        f"""
+        lock, news = threading.{kind}(name="kept"), threading.Event(name="news")
+        waiter = threading.Thread(target=lambda: say(news.wait()))
+        with lock:
+            fence = getattr(lock, "fence", None)
+            waiter.start()
+            told()
+            say(getattr(lock, "fence", None) == fence)
+            waiter.join()
+        """,
+        DTHREADING_LEASE=2,
+        DTHREADING_PATIENCE=60,
+    )
+    group.until_waiting("news", 1)
+    holder.stop()
+    later = start("threading.Lock(name='later').locked()\nsay('here')\ntold()", script="later", DTHREADING_LEASE=3)
+    later.hears("here")
+    later.stop()
+    until(lambda: not any(row["label"].endswith(f":{later.pid}") for row in group.cluster.leader().ask("sessions")))
+    holder.go_on()
+    holder.tell()
+    holder.hears("True")
+    other = f"say(threading.{kind}(name='kept').acquire(blocking=False))\nthreading.Event(name='news').set()"
+    start(other, script="other").ends(says=("False",))
+    holder.ends(says=("True",), complains=None)
+
+
+DAEMONS = {
+    "double fork": """
+    if os.fork():
+        os._exit(0)
+    os.setsid()
+    if os.fork():
+        sys.exit()
+    os.closerange(3, 1024)
+    """,
+    "python-daemon": """
+    import daemon
+    daemon.DaemonContext(detach_process=True, stdin=sys.stdin, stdout=sys.stdout, stderr=sys.stderr).open()
+    """,
+}
+
+
+@pytest.mark.parametrize("way", DAEMONS)
+def test_a_daemon_holds_nothing_of_its_parent_and_keeps_what_it_takes(alone: Programs, way: str) -> None:
+    then = """
+    try:
+        lock.release()
+    except threading.LockLost:
+        say("LockLost")
+    with lock:
+        say("holds")
+        told()
+    say("done")
+    """
+    daemon = alone(TRY + DAEMONS[way].rstrip() + then, script="service")
+    daemon.hears("True", "LockLost", "holds")
+    alone(TRY).ends(says=("False",))
+    daemon.tell()
+    daemon.hears("done")
+    alone(TRY).ends(says=("True",))
+    assert not daemon.complaints()
+
+
+def test_a_daemon_that_does_not_fork_keeps_its_lock(alone: Programs) -> None:
+    """As under systemd: it only closes all descriptors."""
+    then = """
+    import daemon
+    with daemon.DaemonContext(detach_process=False, stdin=sys.stdin, stdout=sys.stdout, stderr=sys.stderr):
+        say(lock.locked())
+        told()
+        lock.release()
+    """
+    daemon = alone(TRY + then, script="service", DTHREADING_LEASE=10)
+    daemon.hears("True", "True")
+    alone(TRY).ends(says=("False",))
+    daemon.tell()
+    daemon.ends()
