@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# A group of three replicas on Kubernetes. docs/production.md says how to begin, and what a restart does.
+# A group of three replicas on Kubernetes. docs/kubernetes.md says how to begin, and what a restart does.
 apiVersion: v1
 kind: Service
 metadata:
@@ -48,6 +48,11 @@ spec:
       containers:
         - name: replica
           image: registry.example.org/dthreading:0.2.0
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
           command: [dthreading-server]
           args:
             - "--cluster=locks-0.locks.$(NAMESPACE).svc:7450,locks-1.locks.$(NAMESPACE).svc:7450,locks-2.locks.$(NAMESPACE).svc:7450"

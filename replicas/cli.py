@@ -37,8 +37,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _refuse(foreign)
     from replicas.daemon.settings import options  # noqa: PLC0415 - nothing of the server at import
 
+    words = list(sys.argv[1:] if argv is None else argv)
+    if words[:1] in (["install"], ["uninstall"]):
+        return _install(*words)
     try:
-        chosen = options.parse(sys.argv[1:] if argv is None else argv, os.environ)
+        chosen = options.parse(words, os.environ)
     except options.BadOptions as error:
         return _refuse(str(error))
     try:
@@ -62,6 +65,21 @@ def _serve(chosen: Options) -> int:
             raise
         log.error("%s", error)  # with its time, and for a collector: it has befallen a replica, and nobody typed it
         return error.code
+
+
+def _install(verb: str, *words: str) -> int:
+    from replicas.daemon.settings.address import BadOptions  # noqa: PLC0415
+    from replicas.installing import command  # noqa: PLC0415
+
+    try:
+        command.run(verb, words)
+    except BadOptions as error:
+        return _refuse(str(error))
+    except CannotGoOn as error:
+        return _refuse(str(error), error.code)
+    except KeyboardInterrupt:
+        return _refuse("interrupted; it can be given again", INTERRUPTED)
+    return ExitCode.STOPPED
 
 
 def _take_standard_descriptors() -> None:

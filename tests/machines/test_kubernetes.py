@@ -28,6 +28,8 @@ SET = DOCUMENTS["StatefulSet"]["spec"]
 NAMES = [f"{DOCUMENTS['StatefulSet']['metadata']['name']}-{number}" for number in range(SET["replicas"])]
 NAMESPACE = "default"
 
+READ_ONLY = 'for at in / /tmp /var/tmp "$PWD"; do mount -o remount,bind,ro "$(findmnt -nfo TARGET -T "$at")"; done'
+
 PROBE = """
 import sys, time, urllib.request
 while True:
@@ -98,9 +100,12 @@ class Cluster:
         lines = [f"{pod.host.address} {self.name(name)}" for name, pod in self.pods.items() if pod.replica is not None]
         self.names.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
 
-    def inside(self, *words: str) -> list[str]:
-        """A program that knows those names and no others."""
+    def inside(self, *words: str, disk: Path | None = None) -> list[str]:
+        """A program that knows those names and no others. With a `disk` it can write there alone."""
         binds = f"mount --bind {self.names} /etc/hosts && mount --bind {self.nowhere} /etc/resolv.conf"
+        if disk is not None:
+            assert CONTAINER["securityContext"]["readOnlyRootFilesystem"]
+            binds += f" && mount --bind {disk} {disk} && {READ_ONLY}"
         return ["unshare", "--mount", "sh", "-c", f'{binds} && exec "$@"', "sh", *words]
 
     def start(self, name: str, *, formed: bool = False) -> None:
@@ -123,7 +128,7 @@ class Cluster:
             arguments.append(text)
         assert CONTAINER["command"] == ["dthreading-server"]
         with pod.log.open("a") as log:
-            words = self.inside(sys.executable, "-m", "replicas.cli", *arguments)
+            words = self.inside(sys.executable, "-m", "replicas.cli", *arguments, disk=pod.home / "disk")
             pod.replica = pod.host.start(*words, env=pod.environment, stdout=log, stderr=log)
         self.told()
 

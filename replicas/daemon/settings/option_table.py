@@ -136,7 +136,8 @@ def parser() -> argparse.ArgumentParser:
     """For the command line."""
     made = _Parser(
         prog="dthreading-server",
-        description="One replica of a dthreading group. Without options: a durable group of one on loopback.",
+        description="One replica of a dthreading group. Without options: a durable group of one on loopback.\n"
+        "`dthreading-server install OPTIONS` makes it a service, and `uninstall` takes that back; both have --help.",
         epilog=f"{EXIT_CODES_HELP}\nThe manual came with the package: `dthreading docs operations` is about replicas.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,

@@ -8,6 +8,8 @@ held before is in force.
 
 from __future__ import annotations
 
+import contextlib
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +23,7 @@ from replicas.daemon.sockets.issued import Issued
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from dthreading.wire.channel import Channel
     from dthreading.wire.identity import Certificates, Identity
@@ -174,15 +176,23 @@ def _stamp(path: Path) -> tuple[int, int, int] | None:
 
 
 def _certified(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
-    import tempfile  # noqa: PLC0415 - as above
-
-    from dthreading.wire.channel import server_context  # noqa: PLC0415
+    from dthreading.wire.channel import server_context  # noqa: PLC0415 - as above
 
     certificate, pem = make_certificate(key.secret, key.group)
-    with tempfile.NamedTemporaryFile() as file:  # which only its owner can read; `ssl` takes nothing but a path
-        file.write(pem)
+    with _as_file(pem) as path:  # `ssl` takes nothing else
+        return server_context(path, choose), Binding.to_certificate(certificate)
+
+
+@contextlib.contextmanager
+def _as_file(text: bytes) -> Iterator[str]:
+    """A path at which only we can read it. In memory where that can be: a container may have no folder to write to."""
+    import tempfile  # noqa: PLC0415 - as above
+
+    in_memory = hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir()
+    with os.fdopen(os.memfd_create("key"), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
+        file.write(text)
         file.flush()
-        return server_context(file.name, choose), Binding.to_certificate(certificate)
+        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name
 
 
 def credentials(options: Options) -> Credentials:

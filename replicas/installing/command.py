@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading-server install` and `uninstall`: from what was typed, and what this host has, to steps.
+
+All that can be refused is refused before the first step.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib.util
+import os
+import secrets
+import sys
+import sysconfig
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from dthreading.errors import NotAuthenticated
+from dthreading.wire.certificates import NEEDED
+from dthreading.wire.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
+from dthreading.wire.text import rows_of
+from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.settings import option_table, options
+from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.locating import joining_anew
+from replicas.installing import service
+from replicas.installing.service import CONFIG, DATA, SECRET, UNIT, Service
+from replicas.installing.steps import Step, StepFailed, perform, this_host
+from replicas.storage.identity import IDENTITY_NAME
+
+__all__ = ["run"]
+
+HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
+"""What the unit keeps the service from seeing."""
+
+INSTALL: Final = f"""Make a replica a service that starts with this machine. Its options are those of dthreading-server,
+and are added to {CONFIG}. The group's secret is copied from --secret-file (which may be /dev/stdin); the
+first member of a group makes one. With --restore FILE the group begins with that backup."""
+
+UNINSTALL: Final = "Stop the service and remove it. Its data, secret, options and user stay, unless --purge is given."
+
+
+def run(verb: str, words: Sequence[str]) -> None:
+    """Says what it will do, and does it.
+
+    Raises:
+        BadOptions: nothing was changed.
+        CannotGoOn: a step has failed.
+
+    """
+    about = INSTALL if verb == "install" else UNINSTALL
+    parser = argparse.ArgumentParser(prog=f"dthreading-server {verb}", description=about, allow_abbrev=False)
+    parser.add_argument("--dry-run", action="store_true", help="only say what would be done")
+    parser.add_argument("--root", metavar="DIR", help="work in this folder as if it were /, and start or stop nothing")
+    if verb == "uninstall":
+        parser.add_argument("--purge", action="store_true", help=f"delete {DATA}, the secret, options and user, too")
+    arguments, others = parser.parse_known_args(words) if verb == "install" else (parser.parse_args(words), [])
+    if arguments.root is not None and not (arguments.root and Path(arguments.root).is_dir()):
+        raise BadOptions(f"--root {arguments.root!r} is no folder")
+    root = str(Path(arguments.root).resolve()) if arguments.root else ""
+    if os.geteuid() != 0 and not arguments.dry_run:
+        raise BadOptions(f"{verb} takes root; --dry-run says what it would do")
+    try:
+        steps, then = _install(others, root) if verb == "install" else _uninstall(root, purge=arguments.purge)
+    except OSError as error:
+        raise BadOptions(f"{error.filename}: {error.strerror}") from None
+    for number, step in enumerate(steps, 1):
+        print(f"{number}. {step}", flush=True)
+    if arguments.dry_run:
+        return
+    if not root:
+        _check_host(verb)
+    try:
+        perform(steps, this_host)
+    except StepFailed as error:
+        raise CannotGoOn(ExitCode.FAILED, f"{error}\nThe steps before it are done; it can be given again") from None
+    print(then)
+
+
+def _check_host(verb: str) -> None:
+    if not Path("/run/systemd/system").is_dir():
+        raise BadOptions("systemd does not run here, so nothing was done; `--root /` prepares an image for it")
+    for path in (_program(), sys.executable) if verb == "install" else ():
+        if _is_hidden(path) or _is_hidden(os.path.realpath(path)):
+            raise BadOptions(
+                f"the service could not see {os.path.realpath(path)}, so nothing was done: install dthreading with the"
+                " system's Python, as by `/usr/bin/python3 -m venv /opt/dthreading`"
+            )
+
+
+def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
+    """The steps, and what is said after them."""
+    typed = {key: value for key, value in vars(option_table.parser().parse_args(words)).items() if value is not None}
+    source, backup = typed.pop("secret_file", None), typed.pop("restore", "")
+    present = option_table.read_file(root + CONFIG) if Path(root + CONFIG).exists() else {}
+    values = _merged(option_table.read_file(typed.pop("config")) if "config" in typed else present, typed)
+    if source is None and values.get("secret_file", SECRET) != SECRET:
+        source = values["secret_file"]
+    if source is not None or "tls_cert" not in values:
+        values["secret_file"] = SECRET
+    if not values.get("memory"):
+        values.setdefault("data_dir", DATA)
+    named = {f"--{key.replace('_', '-')}": value for key, value in values.items() if value is not False}
+    chosen = options.parse([name if value is True else f"{name}={value}" for name, value in named.items()], {})
+    _check(chosen, values, root)
+    secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None
+    places = (chosen.listen, chosen.metrics, chosen.names and chosen.names.listen)
+    wanted = Service(
+        _program(),
+        options=None if values == present else values,
+        secret=secret,
+        data=values.get("data_dir", DATA),
+        has_low_port=any(0 < place.port < 1024 for place in places if place),
+        backup=backup and str(Path(backup).absolute()),
+    )
+    then = f"The replica at {chosen.address} {'will start with that system' if root else 'runs'}."
+    if secret is not None and source is None and len(chosen.cluster) > 1:
+        then += f" Give the other members a copy of {SECRET}, by --secret-file."
+    servers = ",".join(map(str, chosen.join or chosen.cluster))
+    then += f" To see its group:\n    dthreading status --servers {servers}"
+    return list(service.install(wanted, root)), then + (f" --secret-file {SECRET}" if "secret_file" in values else "")
+
+
+def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
+    """What the service's file is to say."""
+    for option in option_table.OPTIONS:
+        if option.key in typed and not option.in_file:
+            raise BadOptions(f"--{option.name} is no option of a service")
+    if "cluster" in typed:
+        written = {key: value for key, value in written.items() if key not in {"join", "replace"}}
+    elif "join" in typed and "cluster" in written:
+        written = joining_anew(written)
+    values = {**written, **typed}
+    return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
+
+
+def _check(chosen: options.Options, values: dict[str, Any], root: str) -> None:
+    """What would keep the service from starting, or do harm."""
+    for key in options.PATHS:
+        if key in values and (_is_hidden(values[key]) or not values[key].isprintable() or {*"\\'*?["} & {*values[key]}):
+            raise BadOptions(f"--{key.replace('_', '-')} {values[key]!r} is a place that the service cannot have")
+    if chosen.listen.path and not chosen.listen.path.startswith(f"{chosen.data_dir}/"):
+        raise BadOptions(f"the service cannot make the socket {chosen.listen.path}: let it listen at HOST:PORT")
+    if not chosen.address.is_local and importlib.util.find_spec("cryptography") is None:
+        raise BadOptions(NEEDED)
+    if chosen.metrics and importlib.util.find_spec("prometheus_client") is None:
+        raise BadOptions("--metrics needs more packages: pip install 'dthreading[metrics]'")
+    data = Path(root + values.get("data_dir", DATA))
+    if data != Path(root + DATA) and data.exists():
+        names = {path.name for path in data.iterdir()} - {"lost+found"}
+        if names and IDENTITY_NAME not in names:
+            raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
+
+
+def _secret(source: str | None, chosen: options.Options, path: Path) -> bytes | None:
+    """What is to be written there; None: it is there."""
+    if source is None:
+        if path.exists():
+            return None
+        # Were each member to make one, none would understand another.
+        if chosen.replica != 1:
+            whose = chosen.join[0] if chosen.join else f"the first member, {chosen.cluster[0]}"
+            raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
+        return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
+    with Path(source).open("rb") as file:
+        text = file.read(FILE_BYTES_MAX)
+    try:
+        keys = read_keys(text, source)
+        there = read_keys(path.read_bytes(), str(path)) if path.exists() else None
+    except NotAuthenticated as error:
+        raise BadOptions(str(error)) from None
+    if any(key.grant for key in keys.all):
+        raise BadOptions(f"{source} holds a grant, which is for clients: a replica needs the group's secret itself")
+    if there not in {None, keys}:
+        raise BadOptions(f"{path} holds another secret than {source}: remove it first, if no group needs it any more")
+    return None if there else text
+
+
+def _uninstall(root: str, *, purge: bool) -> tuple[list[Step], str]:
+    user, group = (
+        any(row[0].startswith("dthreading:") for row in rows_of(f"{root}/etc/{name}")) for name in ("passwd", "group")
+    )
+    unit = Path(root + UNIT).exists()
+    steps = list(service.uninstall(root, purge=purge, has_unit=unit, has_user=user, has_group=group))
+    if not steps:
+        return steps, "There is no service."
+    stays = "A data directory elsewhere stays" if purge else "Its data, secret and options stay, for `install`"
+    return steps, f"The service is gone. {stays}. Its group counts it until `dthreading members remove`."
+
+
+def _program() -> str:
+    started = Path(sys.argv[0]).absolute()
+    return str(
+        started if started.name == "dthreading-server" else Path(sysconfig.get_path("scripts"), "dthreading-server")
+    )
+
+
+def _is_hidden(path: str) -> bool:
+    return any(Path(path).is_relative_to(folder) for folder in HIDDEN)

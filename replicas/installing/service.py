@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a replica as a service consists of, and the steps that make it and take it back. Looks at no host.
+
+Each step of `install` may be repeated, so what has failed half-way is simply done again.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from replicas.installing.steps import Step
+
+__all__ = ["CONFIG", "DATA", "SECRET", "UNIT", "Service", "install", "uninstall"]
+
+NAME: Final = "dthreading"
+"""Of the unit, its user and his group."""
+
+SETTINGS: Final = "/etc/dthreading"
+CONFIG: Final = f"{SETTINGS}/server.toml"
+SECRET: Final = f"{SETTINGS}/secret"
+DATA: Final = "/var/lib/dthreading"
+UNIT: Final = "/etc/systemd/system/dthreading.service"
+
+_UNIT_TEXT: Final = """\
+# SPDX-License-Identifier: Apache-2.0
+# One replica, as `dthreading-server install` writes it. Make changes of your own by `systemctl edit dthreading`.
+[Unit]
+Description=dthreading replica
+Wants=network-online.target
+After=network-online.target
+RequiresMountsFor={data}
+
+[Service]
+Type=notify
+User=dthreading
+StateDirectory=dthreading
+StateDirectoryMode=0700
+ExecStart={program} --config /etc/dthreading/server.toml
+# It says once a second that it is alive. One that hangs is ended, and started again.
+WatchdogSec=30
+Restart=on-failure
+RestartSec=5
+# Exit codes that need a person: a restart would hide them.
+RestartPreventExitStatus=3 4 5 6 7
+LimitNOFILE=65536
+
+# It needs its state, its secret and the network; for a port below 1024, CAP_NET_BIND_SERVICE in these two lines.
+CapabilityBoundingSet={capability}
+AmbientCapabilities={capability}
+{writable}UMask=0077
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=yes
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectControlGroups=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+LockPersonality=yes
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+class Service(NamedTuple):
+    """One replica on one host."""
+
+    program: str
+    """Where `dthreading-server` is there."""
+    options: Mapping[str, Any] | None = None
+    """For its file, by the options' keys; None: the file stays as it is."""
+    secret: bytes | None = None
+    """The text of its secret file; None: that stays as it is, or there is none."""
+    data: str = DATA
+    has_low_port: bool = False
+    backup: str = ""
+    """A file there, of which its group is to be made."""
+
+    def unit(self) -> str:
+        """The text of its unit file."""
+        return _UNIT_TEXT.format(
+            program=_quoted(self.program),
+            data=_quoted(self.data),
+            capability="CAP_NET_BIND_SERVICE" if self.has_low_port else "",
+            writable="" if self.data == DATA else f"ReadWritePaths={_quoted(self.data)}\n",
+        )
+
+
+def install(service: Service, root: str = "") -> Iterator[Step]:
+    """`root`: a folder that stands for `/`, as of an image. Nothing is started then."""
+    within = (f"--root={root}",) if root else ()
+    if root:
+        yield Step("make the folder for the list of users", ("mkdir", "-p", f"{root}/etc"))
+    user = f'u {NAME} - "dthreading replica" {DATA}'
+    yield Step(f"make the user {NAME}, who cannot log in", ("systemd-sysusers", *within, "--inline", user))
+    if service.secret is not None:
+        yield _write("the group's secret", root + SECRET, "600", service.secret)
+    if service.options is not None:
+        # What JSON writes of texts, numbers and truth is TOML as well.
+        lines = [
+            f"{key.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n"
+            for key, value in service.options.items()
+        ]
+        yield _write(f"the options ({', '.join(map(str.strip, lines))})", root + CONFIG, "644", "".join(lines).encode())
+    data = _quoted(service.data)
+    yield Step(
+        f"give that user {service.data}, closed to others, and let him read the secret",
+        ("systemd-tmpfiles", *within, "--create", "-"),
+        f"d {data} 0700 {NAME} {NAME}\nZ {data} - {NAME} {NAME}\n"
+        f"z {SETTINGS} 0755\nz {SECRET} 0640 root {NAME}\n".encode(),
+    )
+    if service.backup:
+        places = ("--config", root + CONFIG, "--data-dir", root + service.data)
+        yield Step("make a new group of the backup", (service.program, *places, "--restore", service.backup))
+    low = ", with the right to ports below 1024" if service.has_low_port else ""
+    yield _write(f"the unit{low}", root + UNIT, "644", service.unit().encode())
+    yield Step("let it start with the machine", ("systemctl", *within, "enable", NAME))
+    if not root:
+        yield _RELOAD
+        waiting = f"start it anew, and wait until it is ready (`journalctl -u {NAME}` says what it does)"
+        yield Step(waiting, ("systemctl", "restart", NAME))
+
+
+def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, has_group: bool) -> Iterator[Step]:
+    """`purge`: its data, its secret, its options and its user as well."""
+    if has_unit:
+        how = f"--root={root}" if root else "--now"
+        yield Step("stop it, and let it start no more", ("systemctl", how, "disable", NAME))
+        yield Step("remove the unit", ("rm", "-f", root + UNIT))
+        if not root:
+            yield _RELOAD
+    if purge:
+        # What is mounted there stays; so does what else lies beside the options, such as certificates.
+        yield Step("delete its data", ("sh", "-c", _EMPTY, "sh", root + DATA))
+        yield Step("delete the secret and the options", ("rm", "-f", root + SECRET, root + CONFIG))
+        within = ("--prefix", root) if root else ()
+        if has_group:  # first, since some systems remove it with the user and some do not
+            yield Step(f"remove the group {NAME}", ("groupdel", *within, "--force", NAME))
+        if has_user:
+            yield Step(f"remove the user {NAME}", ("userdel", *within, NAME))
+
+
+_RELOAD: Final = Step("tell systemd", ("systemctl", "daemon-reload"))
+
+_EMPTY: Final = 'test ! -d "$1" || { find "$1/" -xdev -mindepth 1 -delete && { rmdir "$1" || chown root:root "$1"; }; }'
+
+
+def _write(what: str, path: str, mode: str, text: bytes) -> Step:
+    return Step(f"write {what}", ("install", "-D", "-m", mode, "/dev/stdin", path), text)
+
+
+def _quoted(path: str) -> str:
+    """As systemd reads a word."""
+    return shlex.quote(path).replace("%", "%%")

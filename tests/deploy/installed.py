@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `dthreading-server install` makes in a folder that stands for a machine's root."""
+
+from __future__ import annotations
+
+import configparser
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from replicas.installing.service import UNIT
+
+can_install = pytest.mark.skipif(
+    os.geteuid() != 0 or shutil.which("systemd-sysusers") is None, reason="it takes root, and systemd's programs"
+)
+
+
+def service_of(unit: str) -> configparser.SectionProxy:
+    parser = configparser.ConfigParser(interpolation=None)
+    parser.optionxform = str  # type: ignore[assignment,method-assign]
+    parser.read_string(unit)
+    return parser["Service"]
+
+
+def service_in(root: Path) -> configparser.SectionProxy:
+    return service_of(Path(f"{root}{UNIT}").read_text())
