@@ -8,8 +8,10 @@ import contextlib
 import math
 import os
 import signal
+import sys
 import threading
 import time
+from pathlib import Path
 from typing import Any, Final
 
 import dthreading
@@ -86,6 +88,7 @@ def _run(arguments: argparse.Namespace) -> int:
     config.configure(namespace=arguments.namespace)
     if settings_of(arguments).by_project:
         config.configure(namespace=projects.of_typed())
+    sys.argv[0] = f"lock -- {Path(arguments.command[0]).name}"  # which `dthreading why` calls the holder
     with Supervisor(None if arguments.keep_running else arguments.kill_after) as supervisor:
         try:
             hold = _take(arguments.name, arguments.shared, arguments.wait)

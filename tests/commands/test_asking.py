@@ -7,6 +7,7 @@ import datetime as dt
 import json
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -230,3 +231,7 @@ def test_the_end_of_a_grant_is_announced(days: int, times: int, busy: Cluster, t
         result = run(words, environment)
         assert result.returncode == 0
         assert min(result.stderr.count(f"the grant 7 ends on {until}"), 1) == times
+    if times:
+        command = [sys.executable, "-c", "import dthreading; dthreading.Lock(name='a').locked(); input()"]
+        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
+            busy.until(lambda: any(f"the grant 7 ends on {until}" in node.log_text() for node in busy.nodes))

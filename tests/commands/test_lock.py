@@ -75,6 +75,7 @@ def known(cluster: Cluster, name: str) -> dict[str, Any]:
 def test_one_after_the_other_with_fences_that_grow(start: Start, cluster: Cluster) -> None:
     first = start("line")
     fence = int(hears(first).split()[1])
+    assert "is held by lock -- sh " in typed(cluster, "why", "line").stdout
     for words in "--no-wait line", "line --wait 0.05":
         assert ends(start(words, "echo ran >&2")) == (
             75,

@@ -181,6 +181,10 @@ class Clients:
             self._forget_stranger(connection, f"said nothing valid within {HANDSHAKE_S:g} s")
         return None
 
+    def grants(self) -> dict[Grant, str]:
+        """Those that are in use, each with where one of its users is."""
+        return {each.grant: each.peer_name for each in self._all if each.grant is not None and not each.closed}
+
     def end_outdated(self, now_s: float) -> bool:
         """End one connection whose secret or grant is worth nothing any more. False: there is none.
 

@@ -41,6 +41,8 @@ class Renewing:
         self._timer: asyncio.TimerHandle | None = None
         self._is_at_it = False
         self._told_until_s = 0.0
+        self._announced: dict[str, float] = {}
+        """The notices of grants that were logged, and when."""
 
     def start(self) -> None:
         """Look from now on, if there is a file."""
@@ -59,9 +61,19 @@ class Renewing:
             self._is_at_it = True
             self._told_until_s = 0.0
         self._tell_end(time.time())
+        if self._clients.may_end and not self._is_at_it:
+            self._announce_grants(time.time())
         if self._is_at_it or self._clients.may_end:
             self._is_at_it = self._clients.end_outdated(time.time())
         self._timer = self._loop.call_later(PACE_S if self._is_at_it else LOOK_S, self._look)
+
+    def _announce_grants(self, now_s: float) -> None:
+        """Once a day for each that is in use and about to end: a program that stays connected does not say it again."""
+        self._announced = {notice: at for notice, at in self._announced.items() if now_s < at + DAY_S}
+        for grant, user in self._clients.grants().items():
+            if (notice := grant.notice(now_s)) and notice not in self._announced:
+                self._announced[notice] = now_s
+                log.warning("%s; %s uses it", notice, user)
 
     def _tell_end(self, now_s: float) -> None:
         """Once a day, when the certificate that was issued is about to end."""
