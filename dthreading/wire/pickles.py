@@ -3,8 +3,8 @@
 
 - `__main__` is another program in each process. So behind a pickle that names it stands which program that was. (Pickle
   reads up to its own end, and so do released clients.)
-- A bare `object()` is sent as a global of a module, since a copy is equal to nothing, and a loop that compares with it
-  never ends.
+- A bare `object()` is sent by its dotted name in a module, since a copy is equal to nothing, and a loop that compares
+  with it never ends.
 - A member of an Enum is sent by its value, and a copy of that may be equal to nothing, too: then it is sent by name.
 - An exception would come out without its cause, or not at all (see `raised`).
 
@@ -19,12 +19,14 @@ import sys
 from copyreg import dispatch_table
 from enum import Enum
 from importlib import import_module
+from operator import attrgetter
 from typing import Any, Final
 
 import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.folders import is_installed
+from dthreading.wire.loading import loading
 from dthreading.wire.places import find_module, module_name
 from dthreading.wire.raised import may_refuse, reduced
 from dthreading.wire.started import Started, find_started, is_started
@@ -159,7 +161,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def _checked(module: object, home: str, name: str) -> object:
-    found: object = getattr(module, name)
+    found: object = attrgetter(name)(module)
     if type(found) is not object:
         raise TypeError(f"the item is the object() that its sender knows as {home}.{name}, which here is {found!r}")
     return found
@@ -180,7 +182,8 @@ def _is_library(home: str) -> bool:
 
 _BARE_OBJECT: Final = (
     "object() cannot be put into a distributed queue: what comes out is a copy, and `item is SENTINEL` would never be"
-    " true. Make it a global of a module (it is then sent by name), or use None, a string or an Enum member"
+    " true. Make it a global of a module or an attribute of a module's class (it is then sent by name), or use None,"
+    " a string or an Enum member"
 )
 
 _known_globals: dict[int, tuple[object, str, str]] = {}
@@ -209,40 +212,19 @@ def _name_of_global(sentinel: object) -> tuple[str, str]:
     known = _known_globals.get(id(sentinel))
     if known is not None and known[0] is sentinel and _lookup(known[1], known[2]) is sentinel:
         return known[1:]
-    found = []
-    for module in list(sys.modules.values()):
-        names = getattr(module, "__dict__", None)
-        if not isinstance(names, dict):
-            continue
-        name = next((name for name, value in list(names.items()) if value is sentinel), None)
-        home = module_name(names)
-        if name is not None and home is not None and _lookup(home, name) is sentinel:
-            found.append((home, name, names))
-    if not found:
+    with loading():
+        from dthreading.wire.dotted import dotted_name  # noqa: PLC0415 - few have sentinels
+
+    found = dotted_name(sentinel)
+    if found is None:
         raise TypeError(_BARE_OBJECT)
-    if len(found) > 1:
-        found.sort(key=lambda each: (not _is_made_in(each[2], each[1]), each[2].get("__name__") in _MAINS))
-    home, name, _ = found[0]
+    home, name = module_name(found[0]) or "", found[1]
     _known_globals[id(sentinel)] = (sentinel, home, name)
     return home, name
 
 
 def _lookup(home: str, name: str) -> object:
-    return getattr(find_module(home), name, None)
-
-
-def _is_made_in(names: dict[str, Any], name: str) -> bool:
-    """Whether the module's own text gives `name` its value, and does not import it."""
-    from dis import get_instructions  # noqa: PLC0415 - few sentinels are known to several modules
-
-    loader = names.get("__loader__")
     try:
-        code = loader.get_code(getattr(loader, "name", names["__name__"]))  # type: ignore[union-attr]
-        before = ""
-        for instruction in get_instructions(code):
-            if instruction.opname == "STORE_NAME" and instruction.argval == name and before != "IMPORT_FROM":
-                return True
-            before = instruction.opname
-    except Exception:  # noqa: BLE001 - no text, or a loader of another kind
-        return False
-    return False
+        return attrgetter(name)(find_module(home))
+    except AttributeError:
+        return None

@@ -238,6 +238,23 @@ def test_what_cannot_be_an_item_is_refused_and_was_not_put(group: Group, start: 
     program.ends()
 
 
+def test_a_sentinel_may_be_an_attribute(group: Group, start: Programs) -> None:
+    """Of a class, of one inside it, or of a module's object; the getter runs another script, and has no alias of it."""
+    (start.folder / "pipes.py").write_text(
+        "import types, dthreading.queue as queue\n"
+        "class Closable(queue.Queue):\n"
+        "    SENTINEL = object()\n"
+        "    class Marks:\n"
+        "        FLUSH = object()\n"
+        "class Stage(Closable): pass\n"
+        "marks = types.SimpleNamespace(stop=object())\n"
+    )
+    uses = "from pipes import Stage, marks\nline = Stage(name='q')\n"
+    marks = "(line.SENTINEL, line.Marks.FLUSH, marks.stop)"
+    start(f"{uses}ALIAS = Stage.SENTINEL\nfor mark in {marks}: line.put(mark)", script="putter").ends()
+    start(f"{uses}say([line.get() is mark for mark in {marks}])", script="getter").ends(says=("[True, True, True]",))
+
+
 def test_a_sentinel_is_the_same_on_both_sides_or_an_error(group: Group, start: Programs) -> None:
     """A global of a module is sent by its name; where that name means something else, nobody is fooled."""
     putter = start(
