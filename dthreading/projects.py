@@ -46,6 +46,7 @@ class Place:
     __slots__ = ("_file", "_is_own", "_project", "module")
 
     def __init__(self, file: str | None) -> None:
+        test_runs.notice()
         self._is_own = False
         """Whether the file itself says whose it is."""
         self._project = ""
@@ -62,6 +63,11 @@ class Place:
         below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
         self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
         """As it is imported, whichever way it was started; "" for what was typed in."""
+
+    @property
+    def file(self) -> str:
+        """Its real path."""
+        return self._file
 
     def namespace(self, *, named: bool) -> str:
         """Where the objects live that this module makes."""

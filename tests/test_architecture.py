@@ -71,7 +71,8 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it
     "dthreading.errors": (),
     "dthreading.wire": ("dthreading.wire", "dthreading.errors"),
-    "dthreading.test_runs": ("dthreading.wire",),
+    "dthreading.test_files": (),
+    "dthreading.test_runs": ("dthreading.test_files", "dthreading.wire"),
     "dthreading.projects": ("dthreading.test_runs", "dthreading.wire"),
     "dthreading.children": ("dthreading.projects",),
     "dthreading.meanings": ("dthreading.wire",),

@@ -289,6 +289,51 @@ def test_a_test_run_shares_with_nobody_else(here: Layout) -> None:
     assert sorted(path.read_text() for path in (here.folder / "shop").glob("gw*")) == ["False", "True"]
 
 
+SUITE = """
+    import subprocess, unittest, till
+
+    class Test(unittest.TestCase):
+        def test(self):
+            child = subprocess.Popen([sys.executable, "serve.py"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            say(child.stdout.readline().decode().strip(), till.lock.acquire(False))
+            child.communicate(b"go\\n")
+"""
+MAIN = "    if __name__ == '__main__':\n        unittest.main()\n"
+DISCOVER = "unittest.TextTestRunner().run(unittest.defaultTestLoader.discover('.'))"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "-X dev -uWignore -munittest", "-m cProfile -o /dev/null -m unittest", "test_shop.py", "-m test_shop",
+        "check.py", "manage.py test", "ci.py", "tasks.py check", "plain_test.py",
+    ],
+)  # fmt: skip
+def test_tests_do_not_meet_the_server_however_they_are_run(command: str) -> None:
+    """And share with the program that they start, also before they have used a lock themselves."""
+    with Layout("3.11") as here:
+        here.write({
+            "till.py": NAMED,
+            "serve.py": "from till import lock\n" + HOLD,
+            "test_shop.py": SUITE + MAIN,
+            "check.py": SUITE + MAIN,
+            "manage.py": f"import till, unittest\ntill.lock.locked()\nif sys.argv[1] == 'test': {DISCOVER}",
+            "ci.py": f"import unittest\ndef main(): {DISCOVER}\nmain()",
+            "tasks.py": f"import unittest\nif sys.argv[1] == 'check': {DISCOVER}",
+            "plain_test.py": SUITE + "    Test().test()",
+        })  # fmt: skip
+        here.run("serve.py").hears("True")
+        here.run(*command.split()).hears("True False")
+
+
+@pytest.mark.parametrize("script", ["test_drive.py", "selftesting.py"])
+def test_a_program_is_no_test_for_its_name_or_for_having_some(script: str) -> None:
+    with Layout("3.11") as here:
+        own = "import unittest\nif '--check' in sys.argv:\n    unittest.main()\n" if "self" in script else "# a test\n"
+        here.write({script: own + NAMED + HOLD})
+        assert one_lock(here.run(script), here.run(script))
+
+
 def test_a_run_of_unittest_shares_with_nobody_else(here: Layout) -> None:
     test = "import unittest\nclass Test(unittest.TestCase):\n    def test(self):\n"
     here.write(
