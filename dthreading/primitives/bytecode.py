@@ -7,13 +7,16 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from opcode import hasjrel, opmap, opname
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from types import CodeType
 
-__all__ = ["Store", "attribute_store_after", "called_name", "inside_loop", "operation_after", "store_after"]
+__all__ = [
+    "Store", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_stored_under_key",
+    "operation_after", "operation_at", "store_after",
+]  # fmt: skip
 
 _SKIPPED: Final = frozenset({opmap["CACHE"], opmap["COPY"], opmap["NOP"]})
 """What may stand between a call and the store of its result: `a = b = Lock()` copies it first."""
@@ -80,6 +83,26 @@ def attribute_store_after(code: CodeType, call: int) -> str | None:
     return None
 
 
+def is_stored_under_key(code: CodeType, call: int) -> bool:
+    """Whether the result goes into a table: `locks[key] = Lock()`, or `lock = locks[key] = Lock()`."""
+    for operation in code.co_code[call + 2 :: 2]:
+        if not (operation in _SKIPPED or opname[operation].startswith(("LOAD", "STORE_FAST", "EXTENDED"))):
+            return opname[operation] == "STORE_SUBSCR"
+    return False
+
+
+def instruction_at(code: CodeType, offset: int) -> int:
+    """Where that begins: a frame that has called a function of Python may stand in the caches behind its call."""
+    while offset > 0 and code.co_code[offset] == _CACHE:
+        offset -= 2
+    return offset
+
+
+def operation_at(code: CodeType, offset: int) -> str:
+    """Its name."""
+    return opname[code.co_code[offset]]
+
+
 def operation_after(code: CodeType, call: int) -> str:
     """The name of what is done with the result."""
     position = call + 2
@@ -88,9 +111,28 @@ def operation_after(code: CodeType, call: int) -> str:
     return opname[code.co_code[position]] if position < len(code.co_code) else ""
 
 
+T = TypeVar("T")
+
+
+def _of_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
+    """Reads a module once, however many objects it makes. (`functools.cache` would hash all of it each time.)"""
+    last: list[tuple[Any, list[T]]] = [(None, [])]
+
+    def remembered(code: CodeType) -> list[T]:
+        known = last[0]
+        if known[0] is not code:
+            known = last[0] = code, list(read(code))
+        return known[1]
+
+    return remembered
+
+
+_positions: Final = _of_last_code(lambda code: iter(code.co_positions()))
+
+
 def called_name(code: CodeType, call: int) -> str | None:
     """The name under which the callable of the call at offset `call` was looked up, where it is a plain name."""
-    positions = list(code.co_positions())
+    positions = _positions(code)
     unit = call // 2
     start = (positions[unit][0], positions[unit][2]) if 0 <= unit < len(positions) else (None, None)
     if start[1] is None:
@@ -133,10 +175,10 @@ def inside_loop(code: CodeType, offset: int) -> bool:
     A jump back over it is none yet: from 3.12 on the compiler moves what is rarely run, such as the cleaning up after
     a `with` and the handlers of a `try`, behind everything else, from where it jumps back.
     """
-    turns = list(_turns(code))
+    turns = _turns(code)
     if not any(turn.target <= offset < turn.position for turn in turns if turn.target >= 0):
         return False
-    handlers = list(_handlers(code))
+    handlers = _handlers(code)
     positions = [turn.position for turn in turns]
     begun: set[int] = set()
     waiting = [offset + 2]
@@ -159,6 +201,7 @@ def inside_loop(code: CodeType, offset: int) -> bool:
     return False
 
 
+@_of_last_code
 def _turns(code: CodeType) -> Iterator[_Turn]:
     instructions = code.co_code
     extended = 0
@@ -175,6 +218,7 @@ def _turns(code: CodeType) -> Iterator[_Turn]:
             yield _Turn(position, -1, is_last=True)
 
 
+@_of_last_code
 def _handlers(code: CodeType) -> Iterator[tuple[int, int, int]]:
     """From where to where an exception leads to which handler: CPython's table of four numbers an entry, six bits a
     byte, the highest first, and a bit that says whether there are more.

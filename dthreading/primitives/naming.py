@@ -14,6 +14,7 @@ Private names are minted from the system's randomness, at once and without I/O: 
 another one on each side of a fork. Nothing here knows what a name is used for.
 """
 
+import contextlib
 import os
 import sys
 from types import CodeType, FrameType
@@ -22,6 +23,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
 from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
+from dthreading.wire.folders import is_installed
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.loading import loading
 from dthreading.wire.messages import Lifetime
@@ -95,7 +97,21 @@ _taken: set[str] = set()
 """The automatic names that this process has given out: the second evaluation of one place is another object."""
 
 
-def private_site(depth: int) -> Site | None:
+LOOKS_MAX: Final = 3
+"""So many locks of one place are looked at, whether they seem to be shared: a module makes its own objects first."""
+
+PLACES_MAX: Final = 10_000
+"""Kept in mind; a program that compiles text all the time has no end of them."""
+
+_private: Final[dict[tuple[int, int], CodeType]] = {}
+"""The calls that make private objects, and need no more look. Their code is kept, so that its id stays its own."""
+
+_looks: Final[dict[tuple[int, int], int]] = {}
+
+_LOCKS: Final = frozenset({"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore"})
+
+
+def private_site(depth: int, kind: str) -> Site | None:
     """The call that makes an object of one of our own classes, `depth` frames or more above this function's caller, if
     that is a private one and nothing is to be said of it.
     """
@@ -105,13 +121,55 @@ def private_site(depth: int) -> Site | None:
         return None
     code = frame.f_code
     if code.co_name == "__init__" and frame.f_globals.get("__name__") in _CONSTRUCTING:
-        return private_site(depth + 2)
-    if not code.co_flags & _CO_OPTIMIZED:
-        return None
+        return private_site(depth + 2, kind)
     call = frame.f_lasti
-    if not says_nothing() and (id(code), call) not in told and os.environ.get(NAMING_VARIABLE) != "auto":
+    place = id(code), call
+    if not says_nothing() and place not in told and os.environ.get(NAMING_VARIABLE) != "auto":
         return None
+    if place not in _private:
+        if not code.co_flags & _CO_OPTIMIZED:
+            return None
+        _look_at(frame, kind)
     return frame.f_globals, code, call, ""
+
+
+def _look_at(frame: FrameType, kind: str) -> None:
+    """That call makes a private object whenever it is evaluated."""
+    code, place = frame.f_code, (id(frame.f_code), frame.f_lasti)
+    if len(_private) + len(_looks) > PLACES_MAX:
+        _forget_places()
+    looks = _looks[place] = _looks.get(place, 0) + 1
+    if kind not in _LOCKS or not says_nothing() or is_installed(code.co_filename):
+        looks = LOOKS_MAX
+    else:
+        with contextlib.suppress(Exception):  # a word of advice is no reason to make no lock
+            looks = LOOKS_MAX if _lookalikes().look_at(frame, kind) else looks
+    if looks >= LOOKS_MAX:
+        _private[place] = code
+        _looks.pop(place, None)
+
+
+def _lookalikes() -> Any:
+    with loading():
+        from dthreading.primitives import lookalikes  # noqa: PLC0415 - as `unnamed`
+    return lookalikes
+
+
+def _advice_for_table(frame: FrameType, kind: str) -> str:
+    with contextlib.suppress(Exception):  # as above
+        if (table := _lookalikes().in_table(frame)) is not None:
+            return str(table.advice(kind))
+    return ""
+
+
+def _forget_places() -> None:
+    """Also in a forked child, which fills its parent's tables with locks of its own."""
+    _private.clear()
+    _looks.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_places)
 
 
 def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
@@ -157,12 +215,17 @@ def name_for(instance: object, kind: str) -> Name:
         from dthreading.primitives import unnamed  # noqa: PLC0415 - brings `opcode`, and many name all their objects
     if not hasattr(unnamed, "complain"):  # its last line: this is a signal handler in the middle of that import
         return Name(mint(kind), Lifetime.PRIVATE, None, place)
-    named = None if unnamed.another_class_called(frame, instance) else unnamed.automatic_name(frame)
+    named = None
+    if (id(frame.f_code), frame.f_lasti) not in _private:
+        if unnamed.is_never_named(frame) or unnamed.another_class_called(frame, instance):
+            _look_at(frame, kind)
+        else:
+            named = unnamed.automatic_name(frame, frame.f_lasti)
     text = "" if named is None else ".".join(named)
     if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
         _taken.add(text)
         return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
-    complaint = unnamed.complain(frame, kind, repeated=named is not None)
+    complaint = unnamed.complain(frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None)
     return Name(mint(_spot(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, complaint, place)
 
 

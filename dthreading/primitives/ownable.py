@@ -68,7 +68,7 @@ class Ownable(Entered):
             self._proxy_be(name_given(self, name, alone=type(self) in at_home), ())
             return
         home = at_home.get(type(self))
-        site = private_site(1) if home is not None else None
+        site = private_site(1, self._proxy_kind) if home is not None else None
         if home is None or site is None:
             self._proxy_init(name)
             return

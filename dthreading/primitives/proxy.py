@@ -113,7 +113,7 @@ class Proxy:
             self._proxy_be(naming.name_given(self, name, 1), arguments)
             return
         home = _home_of(type(self)) if stays else None
-        site = naming.private_site(2) if home is not None else None
+        site = naming.private_site(2, self._proxy_kind) if home is not None else None
         if site is None:
             named = naming.name_for(self, type(self).__name__)
             if home is None or named.lifetime != Lifetime.PRIVATE:

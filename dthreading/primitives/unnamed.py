@@ -23,9 +23,10 @@ from dthreading.primitives.complaints import Complaint
 from dthreading.wire.places import module_name
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import FrameType
 
-__all__ = ["another_class_called", "automatic_name", "complain"]
+__all__ = ["another_class_called", "automatic_name", "complain", "is_never_named"]
 
 MODES: Final = ("auto", "warn", "strict")
 
@@ -33,8 +34,8 @@ _CO_OPTIMIZED: Final = 0x1
 """As in `naming`."""
 
 
-def automatic_name(frame: FrameType) -> tuple[str, str] | None:
-    """The module and attribute that name the object made in `frame`; None when each evaluation makes a new one."""
+def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
+    """The module and attribute that name what the call at that offset makes; None when it makes a new one each time."""
     code = frame.f_code
     if code.co_flags & _CO_OPTIMIZED:
         return None
@@ -42,12 +43,18 @@ def automatic_name(frame: FrameType) -> tuple[str, str] | None:
     scope = _class_scope(frame)
     if module is None or scope is None:
         return None
-    store = store_after(code, frame.f_lasti)
-    if store is None or inside_loop(code, frame.f_lasti):
+    store = store_after(code, call)
+    if store is None or inside_loop(code, call):
         return None
     if store.is_global:
         scope = ""
     return module, f"{scope}{store.target}"
+
+
+def is_never_named(frame: FrameType) -> bool:
+    """Whether the text alone says so of that call, in whatever module it runs."""
+    code, call = frame.f_code, frame.f_lasti
+    return bool(code.co_flags & _CO_OPTIMIZED) or store_after(code, call) is None or inside_loop(code, call)
 
 
 def another_class_called(frame: FrameType, instance: object) -> bool:
@@ -82,12 +89,11 @@ def _class_scope(frame: FrameType) -> str | None:
 # --- what is said ---------------------------------------------------------------------------------------------------
 
 
-def _complaint(frame: FrameType, kind: str, *, repeated: bool) -> Complaint:
+def _complaint(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Complaint:
     why = "was evaluated before in this process" if repeated else "makes a new object on each evaluation"
-    example = _example_name(frame, kind)
     message = (
         f"this {kind}() {why}, so it is private: no other process shares it by name."
-        f" To share it, name it, as in {kind}(name={example!r});"
+        f" To share it, name it, as in {advice};"
         f" to keep it private and hear no more of it, set {NAMING_VARIABLE}=auto"
     )
     module = frame.f_globals.get("__name__", "<unknown>")
@@ -113,8 +119,9 @@ def _example_name(frame: FrameType, kind: str) -> str:
     return f"{module}.{owner.replace('__init__.', '')}{target or kind.lower()}"
 
 
-def complain(frame: FrameType, kind: str, *, repeated: bool) -> Complaint | None:
-    """Says that the `kind` which is made in `frame` is private, if the user wants to hear it.
+def complain(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> Complaint | None:
+    """Says that the `kind` which is made in `frame` is private, if the user wants to hear it. `of_table` gives what
+    to write where it is made for a module's table, which every line that uses the table has to name alike.
 
     Returns:
         What is still to be said when the object is used: a call that consumes it may name it.
@@ -125,8 +132,9 @@ def complain(frame: FrameType, kind: str, *, repeated: bool) -> Complaint | None
         raise ValueError(f"{NAMING_VARIABLE} must be one of {', '.join(MODES)}, not {mode!r}")
     if mode == "auto":
         return None
-    complaint = _complaint(frame, kind, repeated=repeated)
-    if _consumed(frame):
+    advice = of_table()
+    complaint = _complaint(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)
+    if not advice and _consumed(frame):
         return complaint
     complaint.utter()
     return None

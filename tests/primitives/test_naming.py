@@ -47,6 +47,15 @@ def _nothing_taken(monkeypatch):
     monkeypatch.delenv("DTHREADING_NAMING", raising=False)
 
 
+def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
+    from dthreading.primitives import unnamed
+
+    read = []
+    monkeypatch.setattr(unnamed, "store_after", lambda *place: read.append(place))
+    exec("for _ in range(100): lock = Lock()", {"__name__": "app.locks", "Lock": dthreading.Lock})
+    assert 0 < len(read) <= naming.LOOKS_MAX
+
+
 def run_module(text, name="app.locks"):
     """Executes `text` as the module `name`, as an import does, and returns its globals."""
     module = types.ModuleType(name)
