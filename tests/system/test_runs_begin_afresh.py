@@ -125,4 +125,4 @@ def test_what_a_test_run_has_named_lives_as_long_as_the_run(here: Layout) -> Non
     run = here.run("-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "test_put.py", **given)
     run.hears("0", "1")
     assert run.process.wait(60) == 0
-    until(lambda: "items" not in here.ask("locks", "items"))
+    until(lambda: here.ask("locks", "items").startswith("no objects"))
