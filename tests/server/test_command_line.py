@@ -15,6 +15,8 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
+
 import dthreading
 import replicas
 from tests.commands.typed import run
@@ -134,6 +136,16 @@ def test_the_secret_is_made_for_its_user_alone(tmp_path: Path) -> None:
             assert "cannot be read" in wrong.stderr
             process.send_signal(signal.SIGTERM)
             assert process.wait(TIMEOUT_S) == 0
+
+
+@pytest.mark.parametrize("option", ["--listen", "--metrics", "--dns-listen"])
+def test_a_name_that_cannot_be_looked_up_is_refused(option: str, tmp_path: Path) -> None:
+    """Python raises another error for it than for a name that nobody knows."""
+    usual = ["--memory", "--listen", "127.0.0.1:0", "--secret-file", str(tmp_path / "secret")]
+    usual += ["--domain", "locks.example.org"] if option == "--dns-listen" else []
+    result = serve(*usual, option, "a..b:7450")
+    assert (result.returncode, "Traceback" in result.stderr) == (2, False)
+    assert "a..b:7450: a part of the name is empty or too long" in result.stderr
 
 
 def test_another_package_named_replicas_is_named() -> None:

@@ -151,7 +151,10 @@ def _has_listener(port: int) -> bool:
 
 def _internet(address: Address, kind: socket.SocketKind) -> socket.socket:
     """Of the addresses that the host's name means, the first that this machine has: clients try all of them."""
-    *others, last = socket.getaddrinfo(address.host, address.port, type=kind)
+    try:
+        *others, last = socket.getaddrinfo(address.host, address.port, type=kind)
+    except UnicodeError:
+        raise OSError(errno.EINVAL, "a part of the name is empty or too long") from None
     for found in others:
         try:
             return _bound(found)
