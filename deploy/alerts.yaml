@@ -3,24 +3,78 @@
 groups:
   - name: dthreading
     rules:
+      # Who is away says nothing. These two go by who has spoken within a day, whatever the job is called.
+      - alert: DthreadingGroupAway
+        expr: (count by (job) (last_over_time(dthreading_info[1d])) unless count by (job) (dthreading_info)) or on () absent(dthreading_info)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "no replica of a group answers: all programs wait. Start them; `dthreading status` says what it finds"
+      - alert: DthreadingReplicaAway
+        expr: up == 0 and on (job, instance) last_over_time(dthreading_info[1d])
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer: the last line of its log says why, if it has ended"
+      # One for each kind of worry. `dthreading status` and the replica's log say more, and what to do.
+      - alert: DthreadingNoGroup
+        expr: dthreading_worries{kind="no_group"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is in no group: `dthreading status` says what it waits for"
       - alert: DthreadingNoLeader
-        expr: dthreading_has_leader == 0
+        expr: dthreading_worries{kind="no_leader"} > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} hears no leader: without a majority of the members nothing is decided"
+      - alert: DthreadingMemberSilent
+        expr: dthreading_worries{kind="member_silent"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not hear {{ $value }} of the members"
+      - alert: DthreadingDiskLost
+        expr: dthreading_worries{kind="disk_lost"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost its disk, and takes no part until `dthreading members replace` is run"
+      - alert: DthreadingTwoGroups
+        expr: dthreading_worries{kind="two_groups"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is of another group than the one that has a member there: see `dthreading status`"
+      - alert: DthreadingDirectoryGone
+        expr: dthreading_worries{kind="directory_gone"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the data directory of {{ $labels.instance }} was taken away under it: replace it while the others run"
+      - alert: DthreadingDiskFull
+        expr: dthreading_worries{kind="disk_full"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is nearly full, which will end the replica: make room"
+      - alert: DthreadingCertificateEnds
+        expr: dthreading_worries{kind="certificate_ends"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} ends within two weeks: put a new one in its file"
+      - alert: DthreadingObjectBroken
+        expr: dthreading_worries{kind="objects_broken"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "objects are in quarantine: the replicas' logs say why"
+      # What shows over time.
       - alert: DthreadingNotReady
         expr: dthreading_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} serves nobody: its /readyz says why"
-      - alert: DthreadingMemberSilent
-        expr: dthreading_members_silent > 0
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $value }} of the members"
       - alert: DthreadingFollowerBehind
         expr: dthreading_follower_behind_entries > 10000
         for: 1m
@@ -76,24 +130,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "clients are refused more: {{ $labels.limit }} is reached"
-      - alert: DthreadingDiskFull
-        expr: dthreading_disk_free_bytes < 100000000 + 2 * dthreading_snapshot_bytes
-        for: 1m
-        labels: {severity: critical}
+      - alert: DthreadingForced
+        expr: increase(dthreading_forced_total[5m]) > 0
+        labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk, and ends when that is full"
-      - alert: DthreadingDirectoryGone
-        expr: dthreading_directory_gone > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "the data directory of {{ $labels.instance }} was taken away under it: replace it while the others run"
-      - alert: DthreadingObjectBroken
-        expr: dthreading_objects_broken > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $value }} objects are in quarantine: the replicas' logs say why"
-      - alert: DthreadingCertificateEnds
-        expr: dthreading_certificate_ends_timestamp_seconds - time() < 14 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "an operator has taken a lock, a session or an object by force: the replicas' logs say who"

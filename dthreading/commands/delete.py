@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dthreading.commands.finding import add_name, described, find_one, have_done, refuse
+from dthreading.commands.finding import add_name, described, find_one, have_done, refuse, signature
 from dthreading.commands.output import print_json, say, who
 from dthreading.commands.questions import settings_of
 
@@ -34,7 +34,8 @@ def _run(arguments: argparse.Namespace) -> int:
     if not arguments.force and (use := _use(known)):
         return refuse(f"{described(known)} is in use ({use}); --force deletes it all the same")
     place, gone = (known["namespace"], known["name"]), f"{described(known)} has gone by itself"
-    if code := have_done(settings, answer["asked"], "deleted", "delete", *place, undone=gone):
+    by = (signature(),) if arguments.force and "forced" in answer else ()  # replicas of 0.1.0 take none
+    if code := have_done(settings, answer["asked"], "deleted", "delete", *place, *by, undone=gone):
         return code
     if arguments.json:
         print_json({"deleted": known})

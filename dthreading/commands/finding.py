@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import argparse
+import os
+import socket
 from typing import Any
 
 from dthreading.commands.output import complain, harmless, nearest
@@ -11,8 +13,9 @@ from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
 from dthreading.config import Settings
 from dthreading.projects import shown
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.places import readable
 
-__all__ = ["add_name", "described", "find_one", "have_done", "look", "meant", "refuse"]
+__all__ = ["add_name", "described", "find_one", "have_done", "look", "meant", "refuse", "signature"]
 
 
 def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
@@ -92,6 +95,17 @@ def have_done(settings: Settings, server: str, done: str, order: str, *about: ob
         complain(f"dthreading: {server} did not say whether it is {done}: {answer}")
         return 1
     return 0 if answer else refuse(undone)
+
+
+def signature() -> str:
+    """Who uses force, for the replicas' logs."""
+    import getpass  # noqa: PLC0415 - brings much
+
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # a user without a name, as in containers
+        user = f"user {os.getuid()}"
+    return readable(f"{user} on {socket.gethostname()}")[:200]
 
 
 def described(known: dict[str, Any]) -> str:

@@ -4,15 +4,12 @@
 from __future__ import annotations
 
 import argparse
-import os
-import socket
 from typing import Any, Final
 
-from dthreading.commands.finding import add_name, described, find_one, have_done, refuse
+from dthreading.commands.finding import add_name, described, find_one, have_done, refuse, signature
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings
-from dthreading.wire.places import readable
 
 __all__ = ["add_parser"]
 
@@ -76,21 +73,11 @@ def _take(
     settings: Settings, arguments: argparse.Namespace, server: str, what: str, party: dict[str, Any], *order: Any
 ) -> int:
     """Has it taken from him, and says so."""
-    by = readable(f"{_user()} on {socket.gethostname()}")[:200]
     undone = f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})"
-    if code := have_done(settings, server, "done", *order, by, undone=undone):
+    if code := have_done(settings, server, "done", *order, signature(), undone=undone):
         return code
     if arguments.json:
         print_json({"taken_from": party})
     else:
         say(harmless(f"took {what}"))
     return 0
-
-
-def _user() -> str:
-    import getpass  # noqa: PLC0415 - brings much
-
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):  # a user without a name, as in containers
-        return f"user {os.getuid()}"

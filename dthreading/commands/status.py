@@ -7,7 +7,7 @@ import argparse
 import time
 from typing import Any, Final
 
-from dthreading.commands.output import complain, print_json, print_table
+from dthreading.commands.output import complain, harmless, print_json, print_table
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.commands.worries import is_stray, worries
 from dthreading.commands.zones import crowded
@@ -41,6 +41,8 @@ def _run(arguments: argparse.Namespace) -> int:
         complain(trouble)
     if why := crowded(answers):
         complain(why)
+    for forced in dict.fromkeys(answer["forced"] for answer in answers if answer.get("forced")):
+        complain(harmless(f"within the last hour, {forced}"))
     return 1 if troubles else 0
 
 

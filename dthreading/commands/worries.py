@@ -1,29 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What of the replicas' answers somebody should look at: a sentence each. Without one the exit code is not 1."""
+"""What of the replicas' answers somebody should look at: a sentence each. Without one the exit code is not 1.
+
+Each replica's own are those of `wire/worries.py`. Here is what takes a look from outside: who does not answer, and who
+does not belong with the others.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
 import re
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.groups import descends
+from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 __all__ = ["is_stray", "worries"]
-
-ENDS_SOON_S: Final = 14 * 86400
-"""So long before its end a certificate is spoken of."""
-
-ROOM_BYTES: Final = 100_000_000
-"""What a replica's log may take until its next snapshot has replaced it, with some to spare."""
-
-SNAPSHOTS: Final = 2
-"""So many times the newest snapshot has to fit beside it: the next one, which is larger perhaps."""
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -31,10 +26,14 @@ ADVICE: Final = {
 }
 """What to do about a word of the system's."""
 
+OF_MEMBERS: Final = frozenset({Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT})
+"""Beside the point of a replica that is no member."""
+
 
 def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: float) -> Iterator[str]:
     """All there are. `configured`: the servers as the settings name them."""
-    group = next((answer["cluster"] for answer in answers if answer.get("cluster")), "")
+    formed = [answer for answer in answers if answer.get("cluster")]
+    group = max(formed, key=lambda answer: (answer["member"], len(answer["servers"])))["cluster"] if formed else ""
     unnamed = [
         answer["address"]
         for answer in answers
@@ -43,19 +42,19 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
     leaders = {answer["cluster"]: answer["address"] for answer in answers if answer.get("role") == "leader"}
     yield from _of_silence(answers)
     yield from _of_lists(answers)
-    for answer in answers:
-        if is_stray(answer):
-            yield _of_stray(answer, group, unnamed)
-        elif "error" in answer:
-            continue
-        elif answer["role"] == "forming":
-            yield _of_forming(answer)
-        elif answer.get("leader") is None and (answer["role"] not in {"newcomer", "joining"} or not group):
-            yield f"{answer['address']} {_why_leaderless(leaders.get(answer['cluster']))}"
-        yield from _of_machine(answer, now_s)
-    if broken := max((answer.get("broken", 0) for answer in answers), default=0):
-        what = "1 object is" if broken == 1 else f"{broken} objects are"
-        yield f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
+    found = [(answer, list(_of_replica(answer, group, now_s))) for answer in answers if "error" not in answer]
+    # That others miss a member needs no word where it is said why.
+    absent = {answer["address"] for answer in answers if answer.get("cluster") != group}
+    texts = []
+    for answer, own in found:
+        for worry in own:
+            if worry.kind is Kind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
+                why = "it has just started, or is cut off, which its log says then"
+                texts.append(f"{answer['address']} does not hear the leader, {leader}: {why}")
+            elif worry.about[1] not in absent:
+                texts.append(worry.text)
+    yield from dict.fromkeys(texts)
+    yield from (_of_stray(answer, group, unnamed) for answer in answers if is_stray(answer))
 
 
 def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
@@ -71,10 +70,17 @@ def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
         yield f"no access to {who}: {why}" if refused else f"{who} did not answer: {why}{ADVICE.get(why, '')}"
 
 
-def _why_leaderless(leader: str | None) -> str:
-    if leader is None:
-        return "hears no leader: without a majority of the members nothing is decided"
-    return f"does not hear the leader, {leader}: it has just started, or is cut off, which its log says then"
+def _of_replica(answer: dict[str, Any], group: str, now_s: float) -> Iterator[Worry]:
+    """Its own, with what only the others know of it."""
+    if answer.get("member") and answer["role"] == "joining":
+        answer = {**answer, "disk_lost": answer.get("disk_lost") or UNKNOWN_ID}
+    elif answer.get("member") and answer["cluster"] not in {"", group}:
+        answer = {**answer, "sought": answer.get("sought") or (group, UNKNOWN_ID)}
+    elif answer["role"] == "joining" and not group:
+        answer = {**answer, "hindrance": answer.get("hindrance") or "nobody else that was asked is in one"}
+    for worry in worries_of(answer, now_s):
+        if not (is_stray(answer) and worry.kind in OF_MEMBERS):
+            yield worry
 
 
 def is_stray(answer: dict[str, Any]) -> bool:
@@ -113,25 +119,3 @@ def _of_lists(answers: list[dict[str, Any]]) -> Iterator[str]:
     if len(lists) > 1:
         each = "; ".join(f"{address} with {','.join(servers)}" for servers, address in lists.items())
         yield f"no group can be formed, since --cluster is not the same everywhere: {each}"
-
-
-def _of_forming(answer: dict[str, Any]) -> str:
-    there = {answer["replica"], *answer["linked"]}
-    missing = [address for replica, address in enumerate(answer["servers"], 1) if replica not in there]
-    why = f"it has no link to {' and '.join(missing)}" if missing else "its log says what it waits for"
-    return f"{answer['address']} is in no group yet: {why}"
-
-
-def _of_machine(answer: dict[str, Any], now_s: float) -> Iterator[str]:
-    """What is wrong around a replica that is well itself."""
-    address = answer["address"]
-    if (ends_s := answer.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
-        when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))
-        yield f"{address} has a certificate that ends on {when}"
-    if answer.get("directory_gone"):
-        yield (
-            f"{address} runs without its data directory, {answer['directory']}, which was removed, moved or replaced:"
-            " it cannot be started again. Replace it (`dthreading members replace`) while the others run"
-        )
-    elif (free := answer.get("disk_free")) is not None and free < ROOM_BYTES + SNAPSHOTS * answer["snapshot_bytes"]:
-        yield f"{address} has {free // 1_000_000} MB left on its disk, and ends when that is full: make room"

@@ -33,7 +33,7 @@ def refusal(query: Query, address: Address, *, in_group: bool) -> dict[str, Any]
 
 def passed(clients: Clients, backups: Backups, core: Replica | None, connection: int, query: Query) -> Query | None:
     """The question as the replica is to hear it; None: it is on its way to somebody else."""
-    if query.question in {"release", "end"}:
+    if query.question in {"release", "end"} or (query.question == "delete" and len(query.arguments) > 2):
         return clients.signed(connection, query)
     if query.question.startswith(PREFIX) and core is not None:
         backups.asked(connection, query, core, clients.rights(connection))

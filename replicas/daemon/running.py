@@ -21,7 +21,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.processes import contained, home
 from replicas.daemon.disk.opening import ending_with_storage, open_storage
 from replicas.daemon.disk.snapshotting import restored
-from replicas.daemon.entering.beginning import beginning
+from replicas.daemon.entering.beginning import beginning, placed
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.journal import log, notify_supervisor, open_journal, say
 from replicas.daemon.loop import Loop
@@ -29,7 +29,7 @@ from replicas.daemon.metrics.serving import Monitoring
 from replicas.daemon.naming import Naming
 from replicas.daemon.neighbours.embedded import NEVER_MS, EmbeddedDaemon
 from replicas.daemon.server import Daemon, now_ms
-from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import listening
 from replicas.daemon.sockets.credentials import Credentials, credentials
 from replicas.machine.core import Machine
@@ -69,7 +69,13 @@ def run(options: Options) -> ExitCode:
 
     """
     open_journal(replica=options.replica, level=options.log_level, as_json=options.log_json)
-    with ending_with_storage(), open_storage(options) as storage, _listening(options) as socket_:
+    with ending_with_storage(), open_storage(options) as storage, contextlib.ExitStack() as stack:
+        options = placed(options, storage)
+        socket_ = stack.enter_context(_listening(options))
+        if options.flaw:
+            members = ", ".join(map(str, options.cluster))
+            going_on = f"{options.data_dir} says that it is replica {options.replica} of {members}, and it goes on so"
+            log.warning("%s; the options say otherwise: %s", going_on, options.flaw)
         if len(options.cluster) == 1:
             address = listening.known_address(options, socket_)
             options = replace(options, address=address, cluster=(address,))
@@ -235,7 +241,8 @@ class _Service:
             luck=random.SystemRandom().random,
             now_ms=now_ms(),
         )
-        self._place(paxos)
+        if paxos.configuration.ids == (paxos.replica,):  # alone, it may have been moved
+            paxos.configuration = _moved(paxos.configuration, str(self._options.address))
         core = Replica(
             paxos=paxos,
             machine=self._machine or Machine(admission.genesis),
@@ -247,22 +254,11 @@ class _Service:
             wall=lambda: time.time_ns() // 1_000_000,
         )
         core.lives_in(home(), contained)
+        durable = self._storage.recovered.durable
+        core.replayed = durable.snapshot_slot + len(durable.entries)
         core.sharing.shares = Shares.of(self._options.calls_per_second_max, self._options.queued_mb_max)
         log.info("recovered: applied up to slot %d of %d", core.machine.applied, core.paxos.chosen)
         return core
-
-    def _place(self, paxos: Paxos) -> None:
-        """Checks that this replica listens where the others look for it."""
-        here, configuration = str(self._options.address), paxos.configuration
-        known = {member.id: member.address for member in configuration.members}.get(paxos.replica, here)
-        if len(configuration.members) == 1 and configuration.ids == (paxos.replica,):
-            # Alone, it may have been moved: nobody else has to find it where it was.
-            paxos.configuration = _moved(configuration, here)
-        elif known != here and not self._options.join:  # which asks, and hears what is wrong
-            raise BadOptions(
-                f"{self._options.data_dir} is that of replica {paxos.replica} at {known}, but this one was started at"
-                f" {here}: the others look for it there; to move it, replace it by a new one"
-            )
 
     # --- reasons to end
 

@@ -9,6 +9,7 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 from replicas import __version__
+from replicas.replica.queries import role_of
 from replicas.storage.disk import LOCK_NAME
 
 if TYPE_CHECKING:
@@ -18,33 +19,44 @@ if TYPE_CHECKING:
     from replicas.replica.core import Replica
     from replicas.storage import MemoryStorage, Storage
 
-__all__ = ["disk_bytes", "disk_free", "is_gone", "status"]
+__all__ = ["disk_bytes", "disk_free", "is_gone", "situation", "status"]
 
 
-def status(
-    options: Options, storage: Storage | MemoryStorage, core: Replica | None, linked: tuple[int, ...]
-) -> dict[str, Any]:
-    """See above. `core` is None while the replica is in no group yet."""
+def status(options: Options, storage: Storage | MemoryStorage, core: Replica | None) -> dict[str, Any]:
+    """What is found out only when somebody asks. `core` is None while the replica is in no group yet."""
     assert storage.identity is not None
-    about: dict[str, Any] = {
-        "address": str(options.address),
-        "servers": list(map(str, options.cluster)) if core is None else list(core.servers),
+    return {
+        **({} if core is None else core.status()),
         "incarnation": storage.identity.incarnation,
         "zone": options.zone,
         "version": __version__,
         "durable": not options.memory,
+        "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),
+        "log_bytes": storage.log_bytes,
+    }
+
+
+def situation(options: Options, storage: Storage | MemoryStorage, core: Replica | None) -> dict[str, Any]:
+    """The rest, which costs so little that it is looked at every second: its disk, and its place in the group."""
+    about: dict[str, Any] = {
+        "address": str(options.address),
         "directory": "" if options.memory else os.fsencode(options.data_dir).decode("utf-8", "backslashreplace"),
         "directory_gone": not options.memory and is_gone(options.data_dir),
-        "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),
         "disk_free": None if options.memory else disk_free(options.data_dir),
-        "log_bytes": storage.log_bytes,
         "snapshot_bytes": storage.snapshot.size if storage.snapshot is not None else 0,
-        "linked": list(linked),
     }
     if core is None:
-        role = "joining" if options.join else "forming"
-        return {**about, "replica": options.replica, "role": role, "leader": None, "cluster": ""}
-    return {**core.status(), **about, "cluster": core.paxos.configuration.cluster}
+        role, servers = "joining" if options.join else "forming", list(map(str, options.cluster))
+        return about | {"replica": options.replica, "role": role, "leader": None, "cluster": "", "servers": servers}
+    paxos = core.paxos
+    return about | {
+        "replica": paxos.replica,
+        "role": role_of(paxos),
+        "leader": paxos.leader,
+        "cluster": paxos.configuration.cluster,
+        "servers": list(core.servers),
+        "ids": [member.id for member in paxos.configuration.members],
+    }
 
 
 def is_gone(directory: Path) -> bool:

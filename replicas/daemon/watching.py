@@ -1,22 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Looks once a second at how the group fares, for the log (`replica/outages.py` says what is worth a line), tells a
-supervisor that wants to know that this replica's loop turns, and has old garbage looked for.
+"""Looks once a second at how this replica and its group fare: finds out what its worries are made of, has the log tell
+them (`outages.py`), tells a supervisor that this replica's loop turns, and has old garbage looked for.
 """
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+import time
+from typing import TYPE_CHECKING, Any, Final
 
+from dthreading.wire.worries import Kind, Worry, worries_of
+from replicas.daemon import sight
 from replicas.daemon.collecting import Collecting
 from replicas.daemon.journal import log, notify_supervisor
+from replicas.daemon.outages import Outages
 from replicas.paxos.types import Role
-from replicas.replica.outages import Outages, View
 
 if TYPE_CHECKING:
     import asyncio
 
     from replicas.daemon.entering.entrance import Entrance
+    from replicas.machine.core import Machine
 
 __all__ = ["Watching"]
 
@@ -25,6 +29,9 @@ LOOK_S: Final = 1.0
 QUIET_ELECTIONS: Final = 5
 """Without a leader each member asks the others for their votes several times within so many election timeouts, and each
 answers."""
+
+FORCED_S: Final = 3600.0
+"""For so long the status tells of what an operator has forced: who hears of its effects looks within the hour."""
 
 
 class Watching:
@@ -36,6 +43,11 @@ class Watching:
         self._outages = Outages()
         self._collecting = Collecting(loop)
         self._timer: asyncio.TimerHandle | None = None
+        self._leader: int | None = None
+        self._whole: Machine | None = None
+        """The state, while no object of it is known to be broken: to look takes a walk through all of them."""
+        self._forced = 0, float("-inf")
+        """How often operators have used force, and when that was last seen to grow."""
 
     def start(self) -> None:
         """Look from now on."""
@@ -51,30 +63,65 @@ class Watching:
         if self._timer is not None:
             self._timer.cancel()
 
+    def broke(self) -> None:
+        """An object was put into quarantine."""
+        self._whole = None
+
     def _look(self) -> None:
         if "WATCHDOG_USEC" in os.environ:  # systemd's WatchdogSec
             notify_supervisor(os.environ, "WATCHDOG=1")
-        view = self.view()
-        if view is not None:
-            worries, news = self._outages.look(int(self._loop.time() * 1000), view)
-            for line in worries:
-                log.warning("%s", line)
-            for line in news:
-                log.info("%s", line)
+        facts = self._facts()
+        if facts["leader"] not in {None, self._leader}:
+            self._leader = facts["leader"]
+            log.info("%s leads", "this replica" if self._leader == facts["replica"] else f"replica {self._leader}")
+        worries = list(worries_of(facts, time.time()))
+        begun, over = self._outages.look(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
+        for line in begun:
+            log.warning("%s", line)
+        for line in over:
+            log.info("%s", line)
         self._collecting.look()
         self._plan()
 
-    def view(self) -> View | None:
-        """How it is now; None while this replica is no member."""
-        core = self._daemon.core
+    def worries(self) -> list[Worry]:
+        """Those that it has now."""
+        return list(worries_of(self.facts(), time.time()))
+
+    def facts(self) -> dict[str, Any]:
+        """What they are made of. A silence counts once the log has told it: every start has one of a moment."""
+        facts = self._facts()
+        told = [member for member in facts["silent"] if self._outages.has_told(Kind.MEMBER_SILENT, member)]
+        return {**facts, "silent": told}
+
+    def _facts(self) -> dict[str, Any]:
+        daemon, core, asking = self._daemon, self._daemon.core, self._daemon.join_request
+        ends_s = daemon.peers.credentials.ends_s
+        facts = {
+            **sight.situation(daemon.options, daemon.storage, core),
+            "linked": [replica for replica in daemon.peers.linked if replica not in daemon.peers.refusing],
+            "silent": list(self.silent().items()),
+            "sought": daemon.sought,
+            "certificate_ends": None if ends_s == float("inf") else ends_s,
+        }
+        if core is None:
+            return facts | ({} if asking is None else {"hindrance": asking.hindrance, "disk_lost": asking.disk_lost})
+        if core.forced != self._forced[0]:
+            self._forced = core.forced, self._loop.time()
+        facts["forced"] = core.last_forced if self._loop.time() < self._forced[1] + FORCED_S else ""
+        facts["in_reach"] = len(core.servers) - len(facts["silent"])
+        facts["broken"] = 0 if core.machine is self._whole else core.machine.describe("status")["broken"]
+        self._whole = None if facts["broken"] else core.machine
+        return facts
+
+    def silent(self) -> dict[int, str]:
+        """The members that this one does not hear, and their addresses."""
+        core, peers = self._daemon.core, self._daemon.peers
         if core is None or core.paxos.role is Role.LEARNER:
-            return None
+            return {}
         paxos = core.paxos
-        members = {member.id: member.address for member in paxos.configuration.members}
         # A process that was stopped keeps its connections. But all answer their leader, and while there is none, all
         # speak to all.
-        peers = self._daemon.peers
-        silent = members.keys() - {paxos.replica, *peers.linked} | paxos.silent()
+        heard = {paxos.replica, *peers.linked} - peers.refusing - set(paxos.silent())
         if paxos.leader is None:
-            silent |= peers.quiet(QUIET_ELECTIONS * self._daemon.options.election_ms)
-        return View(paxos.replica, members, frozenset(silent), paxos.leader)
+            heard -= peers.quiet(QUIET_ELECTIONS * self._daemon.options.election_ms)
+        return {member.id: member.address for member in paxos.configuration.members if member.id not in heard}

@@ -39,3 +39,12 @@ class Admission(NamedTuple):
             return None
         replica, genesis, seeds = unpack(data[1:])
         return cls(replica, decode_configuration(genesis), seeds)
+
+    @classmethod
+    def of(cls, formation: bytes, incarnation: bytes) -> Admission:
+        """What a directory's identity comes to, also where its replica took part in forming the group."""
+        admission = cls.decode(formation)
+        if admission is not None:
+            return admission
+        genesis = decode_configuration(formation[1:])
+        return cls(next(member.id for member in genesis.members if member.incarnation == incarnation), genesis, ())

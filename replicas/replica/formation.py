@@ -25,7 +25,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 from replicas.paxos.values import Configuration, Member, decode_configuration, encode_configuration
 
-__all__ = ["MESSAGES", "Formation", "FormationMessage", "FormationOutput", "FormationStatus", "Phase", "formed_of"]
+__all__ = [
+    "MESSAGES",
+    "Formation",
+    "FormationMessage",
+    "FormationOutput",
+    "FormationStatus",
+    "Phase",
+    "data_gone",
+    "formed_of",
+]
 
 STATUS_MS: Final = 200
 """How often a replica says what it is until the group is formed; starting a group is not urgent, missing a peer is."""
@@ -154,13 +163,6 @@ class Formation:
         output, self._output = self._output, FormationOutput()
         return output
 
-    def missing(self) -> list[int]:
-        """Whom the forming waits for, for people."""
-        if self.phase is Phase.FORMED:
-            return []
-        wanted = Phase.EMPTY if self.phase is Phase.EMPTY else Phase.PREPARED
-        return [other for other in self._others() if other not in self._heard or self._heard[other].phase < wanted]
-
     # --- from phase to phase ------------------------------------------------------------------------------------------
 
     def _go_on(self) -> None:
@@ -203,11 +205,7 @@ class Formation:
         """Somebody has a configuration. It is for us if it names us, as we are, in the place that we were given."""
         own = [member for member in configuration.members if member.id == self.replica]
         if not own or own[0].incarnation != self._incarnation:
-            self._refuse(
-                f"The group {configuration.cluster} exists already, and this replica's data directory is empty: the"
-                f" data of replica {self.replica} is gone, so it must not vote again, and is to be replaced under a new"
-                f" id: start it with --join and the address of another member, and --replace {self.replica}."
-            )
+            self._refuse(data_gone(configuration.cluster, self.replica))
         elif tuple(member.address for member in configuration.members) != self._addresses:
             theirs = ", ".join(member.address for member in configuration.members)
             self._notice(
@@ -273,6 +271,15 @@ class Formation:
         if sentence != self._noticed:
             self._noticed = sentence
             self._output.notice = sentence
+
+
+def data_gone(cluster: str, replica: int) -> str:
+    """The one sentence for an empty replica that stands where a group has a member."""
+    return (
+        f"The group {cluster} exists already, and this replica's data directory is empty: the data of replica {replica}"
+        " is gone, so it must not vote again, and is to be replaced under a new id: start it with --join and the"
+        f" address of another member, and --replace {replica}."
+    )
 
 
 def formed_of(formation: bytes) -> tuple[str, ...]:

@@ -41,6 +41,11 @@ class Hosted:
         self._aside = False  # it serves nobody any more
         # Kept until the connection has ended: what is still read from one that was hung up has no more rights.
         self._rights: dict[int, Rights] = {}
+        self.replayed = 0
+        """The last slot that its disk had when this replica started."""
+        self.expired = self.forced = 0
+        """Since then: sessions whose lease has run out, and how often operators have used force."""
+        self.last_forced = ""
 
     def lives_in(self, home: bytes, contained: Callable[[bytes], int] | None = None) -> None:
         """Before anything else: what this process has in common with others of its machine; see `Neighbours`."""
@@ -107,8 +112,8 @@ class Hosted:
                 self._turn_away(opener, rejection)
         self._output.faults += effects.faults
         self._output.to_clients += self._orders.applied(effects, self.machine)
-        if effects.forced is not None:
-            self._output.notices.append(told(effects.forced, self.machine))
+        if effects.expired or effects.forced is not None:
+            self._count(effects)
         if connection is not None:
             for session, _ in effects.refused:
                 reason = f"session {session} is another client's: its nonce is not the one that was sent"
@@ -118,6 +123,16 @@ class Hosted:
         self._reply(effects.replies, connection)
         for session in effects.ended:
             self._hosting.ended(session)
+
+    def _count(self, effects: Effects) -> None:
+        """What somebody may be woken for. Not once more with each start, nor by a newcomer that learns the past."""
+        if self.machine.applied <= self.replayed or self.paxos.replica not in self.machine.roster.members:
+            return
+        self.expired += effects.expired
+        if effects.forced is not None:
+            self.forced += 1
+            self.last_forced = told(effects.forced, self.machine)
+            self._output.notices.append(self.last_forced)
 
     def _resumed(self, connection: int, session: int) -> None:
         """Its client may have another grant than when it opened the session."""

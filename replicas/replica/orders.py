@@ -43,6 +43,9 @@ class Orders:
             case "delete", (str(namespace), str(name)):
                 self._wait((namespace, name), connection, query)
                 return [commands.codec.encode(commands.Delete(namespace, name))]
+            case "delete", (str(namespace), str(name), str(by)) if _fits(1, namespace, name, by):
+                bodies = self.ask(connection, query._replace(arguments=(namespace, name)), machine)
+                return [*bodies, commands.codec.encode(commands.Forced(0, namespace, name, 0, by))]
             case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
                 known = machine.registry.find(namespace, name)
                 call = _release(known, fence, machine) if isinstance(known, Ownable) else None
@@ -97,8 +100,10 @@ def told(forced: commands.Forced, machine: Machine) -> str:
     if forced.fence:
         what = f"the lock {forced.name!r} of {forced.namespace!r} was taken from session {forced.session}"
         what += f" (fence {forced.fence})"
-    else:
+    elif forced.session:
         what = f"session {forced.session} was ended"
+    else:
+        what = f"the object {forced.name!r} of {forced.namespace!r} was deleted"
     by = forced.by if forced.by.isprintable() else ascii(forced.by)
     return f"{what} by force{'' if _is_done(forced, machine) else ', in vain'}: {by}"
 

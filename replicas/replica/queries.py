@@ -15,9 +15,14 @@ from replicas.replica.ages import Ages
 from replicas.replica.hosting import Hosting
 from replicas.replica.leadership import Leadership
 
-__all__ = ["Observer", "answer", "status"]
+__all__ = ["Observer", "answer", "role_of", "status"]
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
+
+
+def role_of(paxos: Paxos) -> str:
+    """What it is, for people."""
+    return _ROLES.get(paxos.role, "follower")
 
 
 def status(paxos: Paxos, machine: Machine, hosting: Hosting, snapshot_slot: int) -> dict[str, Any]:
@@ -25,7 +30,7 @@ def status(paxos: Paxos, machine: Machine, hosting: Hosting, snapshot_slot: int)
     return {
         "replica": paxos.replica,
         "machine_version": MACHINE_VERSION,
-        "role": _ROLES.get(paxos.role, "follower"),
+        "role": role_of(paxos),
         "epoch": paxos.configuration.epoch,
         "leader": paxos.leader,
         "ballot": list(paxos.ballot),

@@ -16,7 +16,7 @@ from typing import Final
 
 from dthreading.wire.making import give, make_folders
 from replicas.storage.direct import DirectWriter, direct_writer
-from replicas.storage.files import StorageLocked, StorageRefused
+from replicas.storage.files import StorageLocked, StorageRefused, advice
 
 __all__ = ["LOCK_NAME", "Directory", "DirectoryFile"]
 
@@ -97,7 +97,8 @@ class Directory:
             self._make()
             self._descriptor = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            raise StorageRefused(f"{self._path} cannot be used as a data directory: {error.strerror}.") from error
+            why = f"{error.strerror}{advice(error, str(self._path))}"
+            raise StorageRefused(f"{self._path} cannot be used as a data directory: {why}.") from error
 
     def _make(self) -> None:
         for path in make_folders(self._path):
@@ -122,7 +123,7 @@ class Directory:
             raise StorageLocked(f"{self.name} is in use by another process (pid {holder}): it runs already.") from error
         except OSError as error:
             self.close()
-            raise StorageRefused(f"{self.name} is not writable: {error.strerror}.") from error
+            raise StorageRefused(f"{self.name} is not writable: {error.strerror}{advice(error, self.name)}.") from error
 
     def names(self) -> list[str]:
         return sorted(os.listdir(self._path))  # noqa: PTH208 - names are wanted, not paths

@@ -9,6 +9,7 @@ write survives a power cut only after its file's `sync`; a name (made, replaced 
 
 from __future__ import annotations
 
+import errno
 from typing import Final, Protocol
 
 SECTOR: Final = 512
@@ -35,6 +36,12 @@ class StorageFailed(StorageError):
 
 class SnapshotDamaged(StorageError):
     """A snapshot received from a peer is not the one its header describes. Nothing was changed; fetch it again."""
+
+
+def advice(error: OSError, place: str) -> str:
+    """The end of a sentence about that error, where it is plain what to do."""
+    is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
+    return f": make room where {place} is, without touching what is in it, and start it again" if is_full else ""
 
 
 class File(Protocol):
@@ -120,7 +127,7 @@ class Fuse:
 
     def blown_by(self, what: str, error: OSError) -> StorageFailed:
         """The same of what has failed so."""
-        return self.blow(f"{what} in {self.place} failed: {error}")
+        return self.blow(f"{what} in {self.place} failed: {error}{advice(error, self.place)}")
 
     def check(self) -> None:
         if self._reason is not None:

@@ -17,6 +17,7 @@ NOW_S = 1_800_000_000.0
 def member(address: str, **more: object) -> dict[str, Any]:
     """An answer of a replica that is well."""
     well = {"address": address, "asked": address, "member": True, "cluster": "g1", "leader": 1, "role": "follower"}
+    well |= {"servers": ["a:1", "b:1", "c:1"], "directory": "/data"}
     return {**well, "snapshot_bytes": 0, "disk_free": 10**10, "directory_gone": False, **more}
 
 
@@ -45,7 +46,7 @@ def test_who_took_the_place_of_a_former_member() -> None:
 def test_room_on_the_disk_is_judged_by_what_the_replica_needs() -> None:
     assert told(member("a:1", disk_free=200_000_000)) == []
     (line,) = told(member("a:1", disk_free=200_000_000, snapshot_bytes=80_000_000))
-    assert line == "a:1 has 200 MB left on its disk, and ends when that is full: make room"
+    assert line == "a:1 has 200 MB left on its disk, and ends when that is full: make room where /data is"
 
 
 def test_one_that_hears_no_leader_is_not_the_majority_that_is_lost() -> None:
@@ -61,6 +62,23 @@ def test_what_is_wrong_with_all_of_them_is_said_once() -> None:
     """With the file of whoever asks, say."""
     asked = [{"address": f"{name}:1", "error": f"10.0.0.{name}:1: the grant 7 has ended"} for name in "123"]
     assert told(*asked) == ["1:1, 2:1 and 3:1 did not answer: the grant 7 has ended"]
+
+
+def test_a_silence_is_told_once() -> None:
+    """By why that member does not answer, if it does not; else it is the way between two that is cut."""
+    missing = member("a:1", silent=[(3, "c:1")])
+    (line,) = told(missing, member("b:1"), {"address": "c:1", "error": "timed out", "member": True})
+    assert line.startswith("c:1 did not answer")
+    (line,) = told(missing, member("b:1"), member("c:1"))
+    assert line.startswith("a:1 does not hear replica 3 at c:1: ")
+
+
+def test_a_lost_disk_is_seen_though_its_replica_does_not_say_so() -> None:
+    """It is of a former version, or cut off from the others. The first one was started alone, and is alone again."""
+    (line,) = told(member("a:1"), member("b:1"), member("c:1", role="joining", leader=None, cluster=""))
+    assert line.startswith("c:1 has lost its disk: ")
+    (line,) = told(member("a:1", cluster="g2", servers=["a:1"]), member("b:1"), member("c:1"))
+    assert line.startswith("a:1 is of the group g2, and the group g1 has its replica ")
 
 
 def test_an_object_that_is_broken() -> None:

@@ -50,6 +50,10 @@ def test_prometheus_takes_the_alerts() -> None:
     assert "SUCCESS" in judged("promtool", "check", "rules", "--lint-fatal", str(ROOT / "deploy" / "alerts.yaml"))
 
 
+def test_replicas_that_are_away_are_missed() -> None:
+    assert "SUCCESS" in judged("promtool", "test", "rules", str(ROOT / "tests" / "deploy" / "away.yaml"))
+
+
 def test_a_replica_tells_systemd_what_the_unit_expects(tmp_path: Path) -> None:
     """That it is ready, also before the others are there, and that it is alive."""
     cluster = Cluster(3, directory=tmp_path / "cluster")

@@ -13,15 +13,19 @@ from typing import Any
 import pytest
 import yaml
 
+from dthreading.commands.finding import signature
 from dthreading.testing import slow_disk
 from dthreading.wire.messages import Call, Keepalive, Reply, Status
 from replicas.daemon.metrics.table import METRICS, PREFIX
+from replicas.storage.disk import LOCK_NAME
+from tests.commands.typed import run
 from tests.metrics.promql import Looks, Vector, scrape
 from tests.server.cluster import ROOT, Cluster, Node
 from tests.server.raw import Raw
 
 RULES = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"][0]["rules"]
-ALERTS = {rule["alert"]: rule["expr"] for rule in RULES}
+ALERTS = {rule["alert"]: rule["expr"] for rule in RULES if not rule["alert"].endswith("Away")}
+"""But those that go by what is not there, which takes a Prometheus: see tests/deploy."""
 WAIT_S = 60.0
 LONG_MS = 600_000
 """A lease that outlives the test."""
@@ -181,6 +185,45 @@ def replicas_that_fall_behind_and_a_majority_that_is_lost(group: Watched) -> Non
     cluster.leader()
 
 
+def an_operator_who_uses_force(group: Watched) -> None:
+    """Each replica's log says who it was."""
+    before, cluster = group.look(), group.cluster
+    with session(group) as raw:
+        raw.call(raw.attach("Lock", "doomed"), "acquire", True, 1)
+        done = run(["-m", "dthreading.commands", "delete", "--force", "doomed"], cluster.client_environment())
+        assert done.returncode == 0, done.stderr
+    group.until("DthreadingForced", before)
+    line = f"'doomed' of 'test' was deleted by force: {signature()}, with the group's secret"
+    cluster.until(lambda: all(line in node.log_text() for node in cluster.nodes))
+    assert line in run(["-m", "dthreading.commands", "status"], cluster.client_environment()).stderr
+
+
+def a_restart_that_is_no_news(group: Watched) -> None:
+    """The log is read again, with all that has happened so far. A counter that showed it would seem to have risen."""
+    node = group.cluster.nodes[0]
+    group.cluster.until(lambda: all(scrape(group.urls()[0])[f"{PREFIX}forced_total"].values()))
+    before = scrape(group.urls()[0])
+    node.stop()
+    node.start()
+    group.cluster.until(lambda: f"{PREFIX}entries_total" in scrape(group.urls()[0]))
+    after = scrape(group.urls()[0])
+    for name in ("sessions_expired", "forced", "entries", "elections"):
+        ((was,), (now,)) = (found[f"{PREFIX}{name}_total"].values() for found in (before, after))
+        assert was > 0
+        assert now >= was if name in {"entries", "elections"} else now == 0, name
+    assert node.log_text().count("by force") == 1
+
+
+def a_directory_that_is_taken_away(group: Watched) -> None:
+    """Only what it is known by: the replica is needed yet."""
+    before, node = group.look(), group.cluster.nodes[0]
+    away = (node.data / LOCK_NAME).rename(node.data.with_name("away"))
+    group.until("DthreadingDirectoryGone", before)
+    group.cluster.until(lambda: "runs without its data directory" in node.log_text())
+    away.rename(node.data / LOCK_NAME)
+    group.cluster.until(lambda: "is in order again" in node.log_text())
+
+
 def elections(group: Watched) -> None:
     before = group.look()
     leader = group.cluster.leader()
@@ -196,6 +239,9 @@ STORIES = (
     a_program_that_falls_silent,
     a_disk_that_gets_slower,
     replicas_that_fall_behind_and_a_majority_that_is_lost,
+    an_operator_who_uses_force,
+    a_restart_that_is_no_news,
+    a_directory_that_is_taken_away,
     elections,
 )
 

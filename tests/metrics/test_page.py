@@ -8,7 +8,7 @@ import re
 
 import yaml
 
-from dthreading.commands import worries
+from dthreading.wire import worries
 from replicas.daemon.metrics.table import METRICS, PREFIX, Kind
 from tests.metrics.promql import selectors
 from tests.server.cluster import ROOT
@@ -16,7 +16,7 @@ from tests.test_documents import code, rows
 
 ENDS = {Kind.GAUGE: ("",), Kind.COUNTER: ("_total",), Kind.HISTOGRAM: ("_bucket", "_sum", "_count")}
 SERVED = {PREFIX + metric.name + end: set(metric.labels) for metric in METRICS for end in ENDS[metric.kind]}
-OF_ANY_PROCESS = {"process_cpu_seconds_total": set[str]()}
+OF_ANY_PROCESS = {"process_cpu_seconds_total": set[str](), "up": set[str]()}
 SCRAPED = {"instance", "job"}
 """What Prometheus adds to each series."""
 
@@ -31,13 +31,11 @@ def test_the_page_has_each_metric() -> None:
     assert shown == meant
 
 
-def test_alerts_worry_when_the_status_does() -> None:
-    """`dthreading status` and the alerts have the same limits for a disk and a certificate."""
+def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
-    limits = {rule["alert"]: rule["expr"].partition(" < ")[2] for rule in group["rules"]}
-    room = f"{worries.ROOM_BYTES} + {worries.SNAPSHOTS} * dthreading_snapshot_bytes"
-    assert limits["DthreadingDiskFull"] == room
-    assert limits["DthreadingCertificateEnds"] == f"{worries.ENDS_SOON_S // 86400} * 86400"
+    alerts = {rule["expr"]: rule["alert"] for rule in group["rules"]}
+    shown = [(row[0], row[-1]) for row in rows("operations.md", "Worries")]
+    assert shown == [(code(kind), code(alerts[f'dthreading_worries{{kind="{kind}"}} > 0'])) for kind in worries.Kind]
 
 
 def test_queries_ask_for_what_is_served() -> None:

@@ -124,11 +124,9 @@ def test_a_group_is_not_formed_while_one_member_is_silent() -> None:
     world.start(1, 2)
     world.run()
     assert not world.formed
-    assert world.replicas[1].missing() == [3]
     world.start(3)
     world.run()
     assert len(world.formed) == 3
-    assert world.replicas[1].missing() == []
 
 
 @pytest.mark.parametrize("dies_at", range(24))
@@ -280,7 +278,6 @@ def test_a_formed_replica_starts_without_asking_anybody() -> None:
     world._handle(2)
     assert set(world.formed) == {2}
     assert world.replicas[2].wake_ms is None
-    assert world.replicas[2].missing() == []
 
 
 def test_the_directory_knows_better_than_the_list_who_it_is() -> None:

@@ -26,6 +26,9 @@ class Host:
     def unwelcome(self, code: object, sentence: str) -> None:
         raise AssertionError(sentence)
 
+    def is_led(self) -> bool:
+        return False
+
 
 @pytest.mark.parametrize(
     "answer",
@@ -68,9 +71,8 @@ def test_an_answer_that_means_nothing_ends_the_asking_aloud(
         runner.run(main())
 
 
-def test_that_it_is_under_way_is_no_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_that_it_is_under_way_is_no_hindrance(tmp_path: Path) -> None:
     """Every newcomer is told so; that an operator has to do something first is another matter."""
-    caplog.set_level("INFO")
     options = options_module.parse(
         ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
     )
@@ -81,9 +83,10 @@ def test_that_it_is_under_way_is_no_warning(tmp_path: Path, caplog: pytest.LogCa
         join_request = JoinRequest(
             options, b"i", 0, "", credentials=Credentials(None), outgoing=Outgoing(loop.soon), loop=loop, host=Host()
         )
-        for answer in (requests.BEGUN, requests.wait("its address is another replica's")):
-            join_request._heard(answer, options.join[0])
+        join_request._heard(requests.wait("its address is another replica's"), options.join[0])
+        assert "its address is another replica's" in join_request.hindrance
+        join_request._heard(requests.BEGUN, options.join[0])
+        assert not join_request.hindrance
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(main())
-    assert [record.levelname for record in caplog.records] == ["INFO", "WARNING"]

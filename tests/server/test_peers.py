@@ -97,6 +97,9 @@ class FakeReplica:
     def introduction(self, to: int) -> Introduction:
         return Introduction(self.cluster, self.number, b"i", to)
 
+    def looked_for(self, introduction: Introduction) -> None:
+        """Nobody has lost a disk here."""
+
     def refusal(self, introduction: Introduction) -> Objection | None:
         if introduction.to != self.number:
             return Objection("wrong_group", f"it means to reach replica {introduction.to}")

@@ -215,20 +215,11 @@ def test_who_waits_for_a_group_that_is_not_there_hears_of_it(start: Programs) ->
 
 
 def test_mistakes_with_the_members_are_told(tmp_path: Path) -> None:
-    """Another list than the group was formed with, another's data, one directory for two."""
+    """Another's data, and one directory for two."""
     with Cluster(3) as cluster:
         first, second, third = cluster.nodes
         assert f"{first.data} is in use by another process" in refusal(second, data=first.data)
         cluster.kill()
-        a, b, c = (node.address for node in cluster.nodes)
-        said = refusal(first)
-        assert str(first.data) in said
-        assert all(address in said for address in (a, b, c)), said
-        said = refusal(first, f"{a},{b},127.0.0.1:9")
-        assert str(first.data) in said
-        assert c in said
-        said = refusal(first, f"{b},{a},{c}")
-        assert str(first.data) in said
         shutil.copytree(first.data, tmp_path / "copy")
         assert "is that of replica 1" in refusal(third, cluster.servers, tmp_path / "copy")
 

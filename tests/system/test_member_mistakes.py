@@ -6,12 +6,16 @@ from __future__ import annotations
 import contextlib
 import json
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.server.cluster import Cluster, Node
+from replicas.daemon.disk.opening import open_storage
+from replicas.daemon.entering.beginning import placed
+from replicas.daemon.settings.options import parse
+from tests.server.cluster import ROOT, Cluster, Node
 
 
 @pytest.fixture(scope="module")
@@ -165,10 +169,6 @@ def test_no_replica_answers(three: Cluster, nobody: str) -> None:
 
 
 def server(*arguments: str) -> subprocess.CompletedProcess[str]:
-    import sys
-
-    from tests.server.cluster import ROOT
-
     return subprocess.run(
         [sys.executable, "-m", "replicas.cli", *arguments], cwd=ROOT, capture_output=True, text=True, timeout=30,
         check=False,
@@ -222,9 +222,9 @@ def test_a_directory_of_another_group_is_used_for_a_newcomer(three: Cluster, oth
         other.kill()
         node.data = other.nodes[0].data
         node.start(wait=False)
-        said = ended(node, 2)
-        assert f"{node.data} belongs to the group " in said
-        assert "give an empty --data-dir" in said
+        three.until(lambda: "give an empty --data-dir" in node.log_text())
+        assert f"{node.data} belongs to the group " in node.log_text()
+        assert "belongs to another group" in refused(three, "add", node.address)
     other.nodes[0].start()
 
 
@@ -235,7 +235,7 @@ def test_the_directory_of_a_removed_member_is_used_again(three: Cluster) -> None
     removed.start(wait=False)
     assert "replica 3 was removed from the group" in ended(removed, 6)
     with gone_after(three.newcomer()) as node:
-        node.data = removed.data
+        node.data, node.options = removed.data, ("--listen", removed.address)
         node.start(wait=False)
         assert "start it on an empty data directory with --join" in ended(node, 6)
 
@@ -250,7 +250,7 @@ def test_a_member_has_lost_its_disk_and_comes_back_at_its_address(three: Cluster
     victim.joins = leader.address
     victim.start(wait=False)
     sentence = f"if its data is gone, run `dthreading members replace {was} {victim.address}`"
-    three.until(lambda: sentence in victim.log_text())
+    three.until(lambda: "has lost its disk" in victim.log_text())
     assert sentence in refused(three, "add", victim.address)
     highest = max(ids(three))
     assert f"is a member: replica {highest + 1}" in done(three, "replace", str(was), victim.address)
@@ -266,7 +266,7 @@ def test_a_member_is_started_elsewhere(three: Cluster) -> None:
     with gone_after(three.newcomer()) as node:
         node.data = last.data
         node.start(wait=False)
-        assert f"which the others look for at {last.address}" in ended(node, 2)
+        assert f"at {last.address}, but this one was started at" in ended(node, 2)
         result = server(
             "--listen", "127.0.0.1:0", "--data-dir", str(last.data), "--secret-file", str(three.secret_file)
         )
@@ -325,10 +325,6 @@ def test_two_operators_replace_one_member_at_once(three: Cluster) -> None:
 
 def members_command(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
     """`dthreading members ...`, begun."""
-    import sys
-
-    from tests.server.cluster import ROOT
-
     servers = ",".join(node.address for node in cluster.nodes if node.running)
     return subprocess.Popen(
         [sys.executable, "-m", "dthreading.commands", "members", *arguments],
@@ -341,7 +337,7 @@ def members_command(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
 
 
 def test_a_member_that_missed_a_change_is_started_with_the_new_list() -> None:
-    """From what it knows, that may be another group's list as well as its own; it says what to do in both cases."""
+    """It has never heard of that list, says so, and goes by its directory."""
     with Cluster(3) as cluster:
         away = cluster.nodes[2]
         away.kill()
@@ -351,13 +347,49 @@ def test_a_member_that_missed_a_change_is_started_with_the_new_list() -> None:
         present = [node.address for node in cluster.nodes if node.running or node is away]
         away.options = ("--cluster", ",".join(present))
         away.start(wait=False)
-        said = ended(away, 2)
-        assert f"{away.data} belongs to a group of " in said
-        assert (
-            "if its members were changed while it was away, start it with --join and the address of one of them" in said
-        )
-        away.options, away.joins = (), new.address
-        away.start(wait=False)
         newest = new.ask("status")["chosen"]
         cluster.until(lambda: away.ask("status")["applied"] >= newest)
         assert away.ask("status")["replica"] == 3, "it is who it was"
+        assert "which it has never known as its group" in away.log_text()
+
+
+@pytest.mark.parametrize("came", ["with a list", "by joining"])
+def test_a_member_goes_by_its_directory_whatever_its_options_say(came: str, other: Cluster, nobody: str) -> None:
+    """They were right once, or are somebody's try to keep them up to date."""
+    with Cluster(3 if came == "with a list" else 1) as cluster:
+        if came == "by joining":
+            done(cluster, "add", joined(cluster).address, joined(cluster).address)
+        first, second, node = cluster.nodes
+        was = node.ask("status")
+        forgetful = Cluster(1, memory=True)
+        forgetful.terms.secret_file = cluster.secret_file
+        node.joins = cluster.terms.formed_with = ""
+        with forgetful:
+            for node.options in (
+                (),
+                ("--join", other.address),
+                ("--join", forgetful.address),
+                ("--join", nobody),
+                ("--join", node.address),
+                ("--replace", "2"),
+                ("--cluster", f"{first.address},{second.address},{nobody}"),
+                ("--cluster", f"{node.address},{second.address}", "--join", first.address),
+            ):
+                node.kill()
+                node.log_file.unlink()
+                node.start()
+                # It looks who leads after a second, when whom it was to join has long answered.
+                cluster.until(lambda: " leads\n" in node.log_text())
+                now = node.ask("status")
+                assert (now["cluster"], now["replica"]) == (was["cluster"], was["replica"]), node.options
+        node.kill()
+        everywhere = node.address.replace("127.0.0.1", "0.0.0.0")
+        for words, listens in (
+            ((), node.address),
+            (("--join", nobody), node.address),
+            (("--listen", everywhere), everywhere),
+        ):
+            options = parse(["--data-dir", str(node.data), *words], {})
+            with open_storage(options) as storage:
+                options = placed(options, storage)
+            assert (str(options.address), str(options.listen)) == (node.address, listens)

@@ -109,6 +109,16 @@ def of_a_lost_directory(_: Desk) -> str:
         return Desk(alone, alone.directory).status()
 
 
+def of_a_lost_disk(_: Desk) -> str:
+    with Cluster(3) as three:
+        first, node = three.nodes[:2]
+        node.kill()
+        shutil.rmtree(node.data)
+        node.joins = first.address
+        node.listen()
+        return Desk(three, three.directory).status()
+
+
 def of_two_groups(desk: Desk) -> str:
     other = Cluster(1, memory=True)
     other.terms.secret_file = desk.cluster.secret_file
@@ -158,6 +168,7 @@ MADE: dict[str, Callable[[Desk], str]] = {
     "a firewall": of_silence,
     "lists in another order": of_lists,
     "the data directory removed": of_a_lost_directory,
+    "a lost disk, under a replica with `--join`": of_a_lost_disk,
     "a server of another group in the list": of_two_groups,
     "an end date that has passed": of_a_past_date,
     "a clock that is off": of_an_ended_grant,

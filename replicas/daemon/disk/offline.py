@@ -195,11 +195,7 @@ def _read(path: Path, storage: Storage, *, everything: bool) -> _Contents:
         raise CannotGoOn(ExitCode.REFUSED, f"{path} is empty, or its replica was never in a group")
     mark = Mark.decode(identity.formation)
     formation = identity.formation if mark is None else mark.formation
-    admission = Admission.decode(formation)
-    if admission is None:
-        genesis = decode_configuration(formation[1:])
-        replica = next(member.id for member in genesis.members if member.incarnation == identity.incarnation)
-        admission = Admission(replica, genesis, ())
+    admission = Admission.of(formation, identity.incarnation)
     try:
         machine = restored(storage) if storage.snapshot is not None else Machine(admission.genesis)
     except ProtocolError as error:

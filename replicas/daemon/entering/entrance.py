@@ -8,7 +8,7 @@ knows already what it is. The layer below server.py.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from replicas.daemon.entering.join_request import JoinRequest
 from replicas.daemon.entering.joining import Joining
@@ -18,7 +18,7 @@ from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.peers import Introduction, Peers
 from replicas.replica.acquaintance import GIVEN_UP, LATER, Objection, given_up
 from replicas.replica.admission import Admission
-from replicas.replica.formation import Formation, Phase
+from replicas.replica.formation import Formation, Phase, data_gone
 from replicas.replica.marks import Mark
 from replicas.storage import StorageFailed
 
@@ -33,6 +33,9 @@ if TYPE_CHECKING:
     from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["Entrance", "ReplicaHost"]
+
+LOOKS_S: Final = 4.0
+"""Who has not looked for a replica here for so long does so no more: a link is dialed every second or two."""
 
 
 class ReplicaHost(Protocol):
@@ -84,6 +87,8 @@ class Entrance(ABC):
         self._failed = False
         self.joining: Joining | None = None
         self.join_request: JoinRequest | None = None
+        self._sought: tuple[Introduction, float] | None = None
+        """Who has last looked here for a member of a group that this replica is not in, and when."""
 
     @abstractmethod
     def _wake(self) -> None:
@@ -116,7 +121,7 @@ class Entrance(ABC):
                 others = dict(enumerate(self.options.cluster, 1))
                 others.pop(self.replica, None)
                 self.peers.link(others)
-            self.joining.start(int(self._loop.time() * 1000))
+            self.joining.start()
             self._say_ready()
         elif self._admission is not None:
             self.admitted(self._admission)
@@ -135,7 +140,8 @@ class Entrance(ABC):
         if self._ready is None:
             return ""
         if self.core is None and self.join_request is not None:
-            return self.join_request.said
+            whom = ", ".join(map(str, self.options.join))
+            return self.join_request.hindrance or f"asking {whom} to be let into the group"
         return "learning what the group knows, to become a member"
 
     def _make_join_request(self) -> JoinRequest:
@@ -190,6 +196,9 @@ class Entrance(ABC):
     def unwelcome(self, code: ExitCode, sentence: str) -> None:
         self._end(code, sentence)
 
+    def is_led(self) -> bool:
+        return self.core is not None and self.core.paxos.leader is not None
+
     # --- whom it listens to
 
     @property
@@ -204,6 +213,26 @@ class Entrance(ABC):
         assert self.storage.identity is not None
         return Introduction(cluster, self.replica, self.storage.identity.incarnation, to, str(self.options.address))
 
+    def looked_for(self, introduction: Introduction) -> None:
+        """Another replica introduces itself. If it is in a group and this one is not in that, then a member had this
+        address, under whatever id, and its data is not here.
+        """
+        theirs, ours = introduction.cluster, self.core.paxos.configuration.cluster if self.core is not None else ""
+        if not theirs or theirs == ours or self._failed:
+            return
+        self._sought = introduction, self._loop.time()
+        if self._formation is not None and self._formation.phase is Phase.EMPTY:
+            self.refused(data_gone(theirs, introduction.to))
+        elif self.core is None and self.join_request is not None:
+            self.join_request.looked_for_by(introduction.address)
+
+    @property
+    def sought(self) -> tuple[str, int] | None:
+        """The group that looks for a member here in vain, and its id."""
+        if self._sought is None or self._loop.time() > self._sought[1] + LOOKS_S:
+            return None
+        return self._sought[0].cluster, self._sought[0].to
+
     def refusal(self, introduction: Introduction) -> Objection | None:
         source, own = introduction.replica, self.replica
         if not own:
@@ -213,6 +242,8 @@ class Entrance(ABC):
             return Objection(GIVEN_UP, sentence)
         if group and introduction.cluster not in {"", group}:
             reason = f"replica {source} belongs to the group {introduction.cluster}, this one to {group}"
+        elif introduction.to < own and introduction.cluster and self._formation is None:
+            return Objection(LATER, f"replica {own} is about to take the place of replica {introduction.to} here")
         elif introduction.to != own:
             reason = f"replica {source} means to reach replica {introduction.to}, and this is replica {own}"
         elif source == own:

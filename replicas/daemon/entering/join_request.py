@@ -2,13 +2,17 @@
 """A replica that was told whom to join asks for its place in the group: each address in turn, until one lets it in.
 
 It asks as an operator would (`members.join`), and again and again, since each question says all that is wanted. What
-only an operator can mend is said once in the log, and waited for; what nothing can mend ends the process.
+only an operator can mend is waited for, as a worry; what nothing can mend ends the process.
+
+One that has its place asks as well, for where the others are now. It needs no answer: whoever is at those addresses by
+now, it goes on.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import contextlib
+import itertools
 import os
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -17,9 +21,10 @@ from dthreading.wire import limits
 from dthreading.wire.auth import ENCRYPT, Connector, Relayed
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
+from dthreading.wire.worries import UNKNOWN_ID
 from replicas.daemon.exits import ExitCode
 from replicas.daemon.journal import log
-from replicas.daemon.settings.address import Address
+from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.securing import Outset, binding
 from replicas.replica.admission import Admission
@@ -53,6 +58,7 @@ class JoinRequestHost(Protocol):
 
     def admitted(self, admission: Admission) -> None: ...
     def unwelcome(self, code: ExitCode, sentence: str) -> None: ...
+    def is_led(self) -> bool: ...
 
 
 class JoinRequest:
@@ -83,7 +89,8 @@ class JoinRequest:
         self._cluster = cluster
         self._replica = replica
         self._directory = str(options.data_dir)
-        self._question = (str(options.address), incarnation, options.replace, replica)
+        self._address = str(options.address)
+        self._question = (self._address, incarnation, options.replace, replica)
         self._memory = options.memory
         self._credentials = credentials
         self._tries = 0
@@ -92,9 +99,32 @@ class JoinRequest:
         self._outgoing = outgoing
         self._loop = loop
         self._host = host
-        self.said = f"asking {', '.join(map(str, options.join))} to be let into the group"
-        """How far it is, for people."""
+        self._hindrances: dict[Address, str] = {}
+        """Why the last question to each came to nothing."""
+        self._strangers: set[Address] = set()
+        """Those that are of no use, however long we wait."""
+        self._has_met = False
+        self.disk_lost = ""
+        """The id of the member that the group has at our address, though our directory is new; "": it has none."""
         self._task: asyncio.Task[None] | None = None
+
+    @property
+    def hindrance(self) -> str:
+        """What keeps it out, for people; "": nothing, as far as is known."""
+        return "; ".join(dict.fromkeys(self._hindrances.values()))
+
+    def looked_for_by(self, member: str) -> None:
+        """A member of a group looks for one of its own here. It is asked, too, if nobody is left of those that were
+        named: or a replica that has lost its disk could not be replaced where it stands.
+        """
+        with contextlib.suppress(BadOptions):
+            if not self._has_met and self._hindrances.keys() >= set(self._servers):
+                self._know(member)
+
+    def _know(self, server: str) -> None:
+        address = Address.parse(server)
+        if address not in self._servers and server != self._address:
+            self._servers.append(address)
 
     def start(self) -> None:
         """Begin to ask."""
@@ -107,27 +137,33 @@ class JoinRequest:
 
     async def _run(self) -> None:
         at = 0
-        while True:
+        while at < len(self._servers) or not self._host.is_led():
             server = self._servers[at % len(self._servers)]
             at += 1
             pause_s = PAUSE_S / len(self._servers)
+            self._strangers.discard(server)
             try:
                 answer = await self._ask(server)
-            except NotAuthenticated as error:
-                self._host.unwelcome(ExitCode.REFUSED, f"--join {server}: {error}")
-                return
+            except (NotAuthenticated, _Stranger) as error:
+                self._strangers.add(server)
+                self._hinder(server, f"--join {server}: {error}")
+                if self._strangers.issuperset(self._servers):
+                    if not self._replica:
+                        self._host.unwelcome(ExitCode.REFUSED, self.hindrance)
+                    return
             except (OSError, TimeoutError) as error:
-                number = error.errno
-                why = os.strerror(number) if number else str(error) or "no answer"
-                self._say(f"cannot join by way of {server} ({why}): is the address right, and does that replica run?")
+                number = error.errno or 0  # below 0 it is the resolver's
+                why = os.strerror(number) if number > 0 else error.strerror or str(error) or "no answer"
+                what = "is the address right, and does that replica run?"
+                self._hinder(server, f"cannot join by way of {server} ({why}): {what}")
             except _Trouble as trouble:
-                self._say(str(trouble))
+                self._hinder(server, str(trouble))
             else:
                 if self._heard(answer, server):
                     return
                 if not answer.get("elsewhere"):
                     at -= 1  # it knows the leader: no need to ask another
-                    pause_s = AGAIN_S
+                    pause_s = AGAIN_S if answer.get("begun") else PAUSE_S
             await asyncio.sleep(pause_s)
 
     def _heard(self, answer: dict[str, Any], server: Address) -> bool:
@@ -136,12 +172,12 @@ class JoinRequest:
             self._host.unwelcome(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
             return True
         for text in answer.get("servers", ()):
-            address = Address.parse(text)
-            if address not in self._servers:
-                self._servers.append(address)
+            self._know(text)
+        if not answer.get("elsewhere"):
+            self._hindrances.clear()  # the leader has spoken
         if not answer.get("done"):
-            level = logging.INFO if answer.get("begun") else logging.WARNING
-            self._say(f"asked {server} to be let into the group: {answer.get('say')}", level)
+            if not answer.get("begun"):
+                self._hinder(server, f"the group answers: {answer.get('say')}")
             return False
         admission = Admission.decode(answer["admission"])
         if admission is None:
@@ -176,17 +212,19 @@ class JoinRequest:
                 " (dthreading-server without --join), or give the address of a replica that is in one"
             )
         if self._cluster and welcome.cluster != self._cluster:
-            sentence = (
-                f"{self._directory} belongs to the group {self._cluster}, and --join {server} leads to the group"
+            raise _Stranger(
+                f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
-            self._host.unwelcome(ExitCode.REFUSED, sentence)
-            raise _Trouble(sentence)
+        self._has_met = True
         return Query(LOOK + 1, "members.join", self._question)
 
     def looked_at(self, about: Any, server: Address) -> None:
         """A replica has told what it is: one that keeps its state belongs to others that do."""
-        durable = about.get("durable", True) if isinstance(about, dict) else True
+        about = about if isinstance(about, dict) else {}
+        ids = dict(zip(about.get("servers", ()), about.get("ids") or itertools.repeat(UNKNOWN_ID), strict=False))
+        self.disk_lost = "" if self._replica else str(ids.get(self._address, ""))
+        durable = about.get("durable", True)
         if durable is not self._memory:
             return
         if durable:
@@ -200,17 +238,20 @@ class JoinRequest:
                 f" directory, {self._directory}, which would promise what the group does not keep: start it with"
                 " --memory, or join a group that is durable"
             )
-        self._host.unwelcome(ExitCode.REFUSED, sentence)
-        raise _Trouble(sentence)
+        raise _Stranger(sentence)
 
-    def _say(self, sentence: str, level: int = logging.WARNING) -> None:
-        if sentence != self.said:
-            self.said = sentence
-            log.log(level, "%s", sentence)
+    def _hinder(self, server: Address, sentence: str) -> None:
+        if self._replica and server in self._strangers and sentence != self._hindrances.get(server):
+            log.warning("%s. This replica goes on as its directory says", sentence)
+        self._hindrances[server] = sentence
 
 
 class _Trouble(Exception):
     """Nothing came of it; the text says why, for people."""
+
+
+class _Stranger(_Trouble):
+    """Nor will anything: it is another group's."""
 
 
 class _Question(Connection):

@@ -18,9 +18,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Joining"]
 
-SAY_MISSING_MS = 5000
-"""How long a group may be waited for before the log says for whom; said again when the list changes."""
-
 
 class JoiningHost(Protocol):
     """Who is told."""
@@ -48,12 +45,9 @@ class Joining:
         self._host = host
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
-        self._missing: list[int] = []
-        self._say_missing_ms = 0
 
-    def start(self, now_ms: int) -> None:
+    def start(self) -> None:
         """Say what we are, and again from time to time until the group is formed."""
-        self._say_missing_ms = now_ms + SAY_MISSING_MS
         self._tick()
 
     def stop(self) -> None:
@@ -79,10 +73,6 @@ class Joining:
         # The loop's clock is the daemon's: monotonic, in seconds.
         now_ms = int(self._loop.time() * 1000)
         self.formation.tick(now_ms)
-        missing = self.formation.missing()
-        if missing and missing != self._missing and now_ms >= self._say_missing_ms:
-            self._missing = missing
-            log.warning("the group is not formed yet: replicas %s are missing", ", ".join(map(str, missing)))
         self._go_on()
 
     def _go_on(self) -> None:

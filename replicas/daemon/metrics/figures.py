@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
+from dthreading.wire.worries import Kind
 from replicas.daemon import sight
 from replicas.daemon.distribution import version
 from replicas.daemon.metrics.timing import Durations
@@ -61,6 +62,7 @@ class Reader:
         self._one_at_a_time = asyncio.Lock()
         self._figures: Figures = {}
         self._fresh_until_s = 0.0
+        self._has_caught_up = False
 
     async def read(self) -> Figures:
         """All figures, as of a moment ago. Long work is done in parts, with turns of the replica in between."""
@@ -92,7 +94,9 @@ class Reader:
 
     def _of_shell(self) -> Figures:
         daemon, options = self._daemon, self._daemon.options
+        worries = Counter(worry.kind for worry in daemon.watching.worries())
         found: Figures = {
+            "worries": {(kind,): worries[kind] for kind in Kind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
             "command_seconds": {(): daemon.stopwatch.took},
             "command_waits_seconds": {(): daemon.stopwatch.lasts_s},
@@ -113,21 +117,23 @@ class Reader:
 
     def _of_group(self, core: Replica) -> Figures:
         paxos, machine = core.paxos, core.machine
-        view = self._daemon.watching.view()
+        # A count of the group's would go back with each start, and leap while a newcomer learns.
+        self._has_caught_up |= not unready(core) and machine.applied >= max(core.replayed, 1)
+        counts: Figures = {"elections": {(): paxos.promised.round}, "entries": {(): machine.applied}}
         refused = {**dict.fromkeys(LIMITS, 0), **core.sharing.refused}
         refused["connections_max"] = self._daemon.clients.made_room
         return {
+            **(counts if self._has_caught_up else {}),
             "leads": {(): paxos.leads},
             "has_leader": {(): paxos.leader is not None},
             "members": {(): len(paxos.configuration.members)},
-            "members_silent": {(): len(view.silent) if view is not None else 0},
-            "elections": {(): paxos.promised.round},
-            "entries": {(): machine.applied},
+            "members_silent": {(): len(self._daemon.watching.silent())},
             "behind_entries": {(): paxos.told - machine.applied},
             "follower_behind_entries": {(str(member),): count for member, count in paxos.behind().items()},
             "commands_waiting": {(): core.pending_count},
             "sessions": {(): len(machine.sessions)},
-            "sessions_expired": {(): machine.expiries},
+            "sessions_expired": {(): core.expired},
+            "forced": {(): core.forced},
             "refused": {(limit,): count for limit, count in refused.items()},
         }
 

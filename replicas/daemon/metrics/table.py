@@ -33,6 +33,7 @@ _G, _C, _H = Kind
 METRICS: Final = (
     Metric("info", _G, ("version", "replica", "zone"), "1; its labels say which replica this is"),
     Metric("ready", _G, (), "1 when /readyz says so: a member that hears a leader and has caught up"),
+    Metric("worries", _G, ("kind",), "how many worries of that kind this replica has"),
     Metric("leads", _G, (), "1 when this replica leads"),
     Metric("has_leader", _G, (), "1 when it leads or hears a leader"),
     Metric("members", _G, (), "members of the group"),
@@ -63,7 +64,8 @@ METRICS: Final = (
         "sessions_in_jeopardy", _G, (),
         "served by the leader: sessions that were silent for half of their lease",
     ),
-    Metric("sessions_expired", _C, (), "sessions whose lease has run out, so that they lost what they held"),
+    Metric("sessions_expired", _C, (), "sessions that have lost their lease since this replica was started"),
+    Metric("forced", _C, (), "locks, sessions and objects that operators have taken by force since then"),
     Metric("refused", _C, ("limit",), "what clients of this replica were refused since a limit was reached"),
     Metric("objects", _G, ("kind",), "locks, queues and so on that the group keeps"),
     Metric("objects_broken", _G, (), "objects in quarantine, after an error of ours"),

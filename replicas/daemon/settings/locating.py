@@ -16,7 +16,16 @@ from typing import Any, Final, NamedTuple
 from dthreading.wire.text import is_numeric
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address, BadOptions
 
-__all__ = ["DEFAULT_LISTEN", "EMBEDDED_SOCKET", "Place", "joining_anew", "locate"]
+__all__ = [
+    "DEFAULT_LISTEN",
+    "EMBEDDED_SOCKET",
+    "Place",
+    "is_everywhere",
+    "joining_anew",
+    "listening_for",
+    "locate",
+    "told",
+]
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7450"
 """Where a replica without options listens, and where a client's documentation says to look."""
@@ -53,19 +62,11 @@ def locate(values: dict[str, Any]) -> Place:
 
     """
     members, servers = _members(values), _servers(values)
-    told = values.get("listen")
-    advertised = Address.parse(values["advertise"]) if values.get("advertise") else None
-    if told is None and values.get("embedded"):
-        told = f"unix:{Path(values['embedded']).absolute() / EMBEDDED_SOCKET}"
-    if told is not None:
-        listen = Address.parse(told, LONE_ADDRESS_BYTES_MAX if values.get("embedded") else ADDRESS_BYTES_MAX)
-    elif values.get("listen_fd") is not None:
-        listen = _address_of(values["listen_fd"])
-    elif advertised is not None:
-        listen = _everywhere(advertised)
-    else:
-        listen = _default(members, servers)
-    address = advertised or (_own(members, servers, listen) if _is_everywhere(listen) else listen)
+    if values.get("replace") and not servers:
+        raise BadOptions("--replace says whose place a newcomer takes, so it goes with --join")
+    advertised = _advertised(values)
+    listen = _listen(values) or _default(members, servers)
+    address = advertised or (_own(members, servers, listen) if is_everywhere(listen) else listen)
     if members and address not in members:
         name = "--listen" if advertised is None else "--advertise"
         raise BadOptions(f"{name} {address} is not one of the members in --cluster {values['cluster']}")
@@ -78,6 +79,41 @@ def locate(values: dict[str, Any]) -> Place:
             " --listen takes an address that others can reach"
         )
     return Place(address, _bindable(listen), members or (address,), others)
+
+
+def told(values: dict[str, Any]) -> Place | None:
+    """What the options say of this replica alone, without `cluster` and `join`; None: nothing."""
+    listen = _listen(values)
+    if listen is None:
+        return None
+    address = _advertised(values) or listen
+    return Place(address, _bindable(listen), (address,), ())
+
+
+def listening_for(address: Address, listen: Address | None) -> Address | None:
+    """What to bind to, to be found at `address`: `listen`, where the operator has named one. None: nobody would."""
+    if listen is None:
+        return _bindable(address)
+    if listen.port != address.port:
+        return None
+    if is_everywhere(listen):
+        return listen if _is_here(address) else None
+    return listen if listen == address or set(_resolved(listen)) & set(_resolved(address)) else None
+
+
+def _advertised(values: dict[str, Any]) -> Address | None:
+    return Address.parse(values["advertise"]) if values.get("advertise") else None
+
+
+def _listen(values: dict[str, Any]) -> Address | None:
+    text, advertised = values.get("listen"), _advertised(values)
+    if text is None and values.get("embedded"):
+        text = f"unix:{Path(values['embedded']).absolute() / EMBEDDED_SOCKET}"
+    if text is not None:
+        return Address.parse(text, LONE_ADDRESS_BYTES_MAX if values.get("embedded") else ADDRESS_BYTES_MAX)
+    if values.get("listen_fd") is not None:
+        return _address_of(values["listen_fd"])
+    return None if advertised is None else _everywhere(advertised)
 
 
 def joining_anew(written: dict[str, Any]) -> dict[str, Any]:
@@ -104,7 +140,7 @@ def _members(values: dict[str, Any]) -> tuple[Address, ...]:
             f"--cluster names {near[0]}, which means another replica on each machine: write addresses that all of them"
             " can reach"
         )
-    if any(_is_everywhere(member) for member in members):
+    if any(is_everywhere(member) for member in members):
         raise BadOptions(f"--cluster {text}: 0.0.0.0 is where a replica may listen, and no address to find it at")
     return members
 
@@ -201,7 +237,8 @@ def _everywhere(address: Address) -> Address:
     return Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104 - encrypted, and asked for
 
 
-def _is_everywhere(address: Address) -> bool:
+def is_everywhere(address: Address) -> bool:
+    """Whether it means every address of this machine, and so none to be found at."""
     return is_numeric(address.host) and ipaddress.ip_address(address.host).is_unspecified
 
 

@@ -11,6 +11,7 @@ The command line wins over the file, the file over the defaults. The file's keys
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -19,9 +20,10 @@ from dthreading.wire import limits
 from dthreading.wire.identity import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import Names, names
-from replicas.daemon.settings.locating import joining_anew, locate
+from replicas.daemon.settings.locating import Place, joining_anew, locate, told
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
+from replicas.storage.identity import IDENTITY_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -59,6 +61,12 @@ class Options:
     """Replicas of a group that runs, which this one is to join; () when it forms one."""
     replace: str
     """The member, by id or address, whose place it takes; "" for none."""
+    says_where: bool
+    """Whether `address` or `listen` was named, and is not what a list or a default has come to."""
+    flaw: str
+    """What is wrong with the options that place it. It refuses for that, unless its directory knows better."""
+    known_as: int = 0
+    """Its id, as its directory has it."""
     data_dir: Path
     memory: bool
     certificates: Certificates | None
@@ -95,8 +103,8 @@ class Options:
 
     @property
     def replica(self) -> int:
-        """The id of this replica: its place in the list, from 1. One that joins is given its id by the group."""
-        return 0 if self.join else self.cluster.index(self.address) + 1
+        """The id of this replica: at first its place in the list, from 1. One that joins is given it by the group."""
+        return self.known_as or (0 if self.join else self.cluster.index(self.address) + 1)
 
 
 def default_data_dir(environment: Mapping[str, str]) -> Path:
@@ -137,7 +145,8 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         if clash:
             name = clash[0].replace("_", "-")
             raise BadOptions(f"--embedded is one durable replica in its own directory: it goes without --{name}")
-    place = locate(values)
+    data_dir = Path(values.get("data_dir") or default_data_dir(environment)).absolute()
+    place, flaw = _located(values, data_dir)
     recover = values.get("recover_unsafe")
     if recover is not None and not values.get("data_dir"):
         raise BadOptions(f"--recover-unsafe {recover} leaves that directory as it is: name the new one with --data-dir")
@@ -151,8 +160,10 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         listen_fd=values.get("listen_fd"),
         cluster=place.cluster,
         join=place.join,
-        replace=_replace(values),
-        data_dir=Path(values.get("data_dir") or default_data_dir(environment)).absolute(),
+        replace=str(values.get("replace") or ""),
+        says_where=told(values) is not None,
+        flaw=flaw,
+        data_dir=data_dir,
         memory=bool(values.get("memory", False)),
         certificates=_certificates(values),
         names_file=Path(values.get("tls_names") or "").absolute(),
@@ -177,6 +188,16 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
     if options.memory and values.get("data_dir"):
         raise BadOptions("--memory keeps nothing on disk, so it goes without --data-dir")
     return options
+
+
+def _located(values: dict[str, Any], data_dir: Path) -> tuple[Place, str]:
+    """Where it is, and what is wrong with that. A directory that was used is heard before anything is refused."""
+    try:
+        return locate(values), ""
+    except BadOptions as error:
+        if not os.path.exists(data_dir / IDENTITY_NAME):  # noqa: PTH110 - which raises nothing
+            raise
+        return told(values) or locate({}), str(error)
 
 
 PATHS: Final = (
@@ -221,12 +242,6 @@ def _metrics(values: dict[str, Any]) -> Address | None:
     if address.path:
         raise BadOptions(f"--metrics {text}: monitoring systems ask by TCP, so this is HOST:PORT")
     return address
-
-
-def _replace(values: dict[str, Any]) -> str:
-    if values.get("replace") and not values.get("join"):
-        raise BadOptions("--replace says whose place a newcomer takes, so it goes with --join")
-    return str(values.get("replace") or "")
 
 
 def _check_numbers(options: Options) -> None:

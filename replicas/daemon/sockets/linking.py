@@ -131,7 +131,7 @@ class Dialer:
         self._relayed = False  # something stands before it, so it is spoken to in the clear no more
         self._failures = 0
         self._said: str | None = None
-        self._was_refused = False
+        self.was_refused = False
         self._told = False  # that there is a link
         self._settling: asyncio.TimerHandle | None = None
 
@@ -166,9 +166,8 @@ class Dialer:
 
     def up(self, link: _Dialed) -> None:
         """The other side has welcomed us."""
-        self._pause_s = DIAL_S_MIN
         self.link = link
-        if self._was_refused:
+        if self.was_refused:
             # It was welcomed before, too, and refused when it had said who it is: a pair of lines for each try.
             self._settling = self._loop.call_later(SETTLED_S, self._tell)
         else:
@@ -176,7 +175,7 @@ class Dialer:
         self.peers.host.link_up(self.replica)
 
     def _tell(self) -> None:
-        self._told, self._was_refused = True, False
+        self._told, self.was_refused, self._pause_s = True, False, DIAL_S_MIN
         log.info("linked to replica %d at %s", self.replica, self.address)
 
     def encrypt(self) -> None:
@@ -186,7 +185,7 @@ class Dialer:
     def refused(self) -> None:
         """The other side does not want us. That it answers at all is no reason to come again at once."""
         self._pause_s = DIAL_S_MAX
-        self._was_refused = True
+        self.was_refused = True
 
     def ended(self, link: _Dialed | None, why: str) -> None:
         """The connection, or the attempt, has ended."""
@@ -318,6 +317,7 @@ class _Dialed(Connection):
             if message.code == GIVEN_UP:
                 self._dialer.peers.host.given_up(message.reason)
             if message.code == LATER:
+                self._dialer.was_refused = True  # and the pauses grow: later may be tomorrow
                 self.hang_up()
                 return
             if message.code == ENCRYPT:

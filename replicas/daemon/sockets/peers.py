@@ -22,7 +22,7 @@ from dthreading.wire.messages import Rejected
 from replicas.daemon.journal import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.linking import Dialer, Introduction, LinkHost, introductions
-from replicas.replica.acquaintance import LATER, Objection
+from replicas.replica.acquaintance import LATER, MET_MAX, Objection
 from replicas.replica.formation import FormationStatus
 from replicas.replica.messages import PeerMessage, codec
 
@@ -51,6 +51,7 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
 class PeersHost(LinkHost, Protocol):
     """What the links need of the daemon around them."""
 
+    def looked_for(self, introduction: Introduction) -> None: ...
     def refusal(self, introduction: Introduction) -> Objection | None:
         """Why this replica will not listen to whoever introduces itself so; None when it will."""
 
@@ -75,6 +76,8 @@ class Peers:
         self._loop = loop
         self._dialers: dict[int, Dialer] = {}
         self._came: dict[int, Connection] = {}
+        self._refused: set[str] = set()
+        """The reasons that the log has had: who is refused comes again every second, until it is mended."""
         self._heard = b""
         self._meant: PeerMessage
         """What the last message of any of them was, in bytes and by its meaning."""
@@ -149,6 +152,11 @@ class Peers:
         """The replicas that we can send to now."""
         return tuple(replica for replica, dialer in self._dialers.items() if dialer.link is not None)
 
+    @property
+    def refusing(self) -> set[int]:
+        """Those that have refused our link, and may do so again in a moment."""
+        return {replica for replica, dialer in self._dialers.items() if dialer.was_refused}
+
     def quiet(self, span_ms: int) -> set[int]:
         """The replicas that are linked to this one and have said nothing for so long."""
         sockets = {replica: connection.socket for replica, connection in self._came.items() if not connection.closed}
@@ -167,9 +175,13 @@ class Peers:
         self._limiter.warn(time.monotonic(), f"{about}: {why}")
 
     def _introduced(self, connection: Connection, introduction: Introduction) -> None:
+        self.host.looked_for(introduction)
         refusal = self.host.refusal(introduction)
         if refusal is not None:
-            if refusal.code != LATER:
+            if refusal.code != LATER and refusal.reason not in self._refused:
+                if len(self._refused) >= MET_MAX:
+                    self._refused.clear()
+                self._refused.add(refusal.reason)
                 self.complain(f"refused the link from {connection.peer_name}", refusal.reason)
             connection.send(encode(Rejected(*refusal)))
             connection.hang_up()

@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one list of what somebody should look at in a replica, each with what to do about it.
+
+It is made of what a replica says of itself when it is asked for its status. `dthreading status` prints it, the replica
+logs each worry when it begins and when it ends, and its metrics count them by kind, for an alert each. Replicas of
+former versions say less, and so have fewer.
+"""
+
+from __future__ import annotations
+
+import time
+from enum import StrEnum, auto
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from dthreading.wire.groups import descends
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["UNKNOWN_ID", "Kind", "Worry", "worries_of"]
+
+ENDS_SOON_S: Final = 14 * 86400
+"""So long before its end a certificate is spoken of."""
+
+ROOM_BYTES: Final = 100_000_000
+"""What a replica's log may take until its next snapshot has replaced it, with some to spare."""
+
+SNAPSHOTS: Final = 2
+"""So many times the newest snapshot has to fit beside it: the next one, which is larger perhaps."""
+
+UNKNOWN_ID: Final = "ID"
+"""Stands for that of a member where replicas do not say it; `dthreading members list` does."""
+
+
+class Kind(StrEnum):
+    """As metrics and alerts call them."""
+
+    NO_GROUP = auto()
+    NO_LEADER = auto()
+    MEMBER_SILENT = auto()
+    DISK_LOST = auto()
+    TWO_GROUPS = auto()
+    DIRECTORY_GONE = auto()
+    DISK_FULL = auto()
+    CERTIFICATE_ENDS = auto()
+    OBJECTS_BROKEN = auto()
+
+
+class Worry(NamedTuple):
+    """One thing that is not as it should be."""
+
+    kind: Kind
+    text: str
+    """What it is, and what to do."""
+    over: str
+    """What is said when it has ended."""
+    about: tuple[int, str] = (0, "")
+    """The id and address of the other member that it is about."""
+
+
+def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
+    """Those of the replica that says this of itself."""
+    yield from _of_group(status) if status["cluster"] else _of_outsider(status)
+    yield from _of_machine(status, now_s)
+    if broken := status.get("broken"):
+        what = "1 object is" if broken == 1 else f"{broken} objects are"
+        text = f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
+        yield Worry(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
+
+
+def _of_outsider(status: dict[str, Any]) -> Iterator[Worry]:
+    """Of one that is in no group."""
+    address = status["address"]
+    over = f"{address} has its place in the group"
+    if replica := status.get("disk_lost"):
+        text = (
+            f"{address} has lost its disk: the group has a member there, and this directory is new. It takes no part"
+            f" until it is replaced: run `dthreading members replace {replica} {address}`"
+        )
+        yield Worry(Kind.DISK_LOST, text, over)
+    elif status["role"] == "forming":
+        there = {status["replica"], *status["linked"]}
+        missing = [other for replica, other in enumerate(status["servers"], 1) if replica not in there]
+        why = "the others do not form one with it. If they are one already, start it with --join; else see its log"
+        if missing:
+            why = f"it has no link to {' and '.join(missing)}. Start all members, with the same --cluster and secret"
+        yield Worry(Kind.NO_GROUP, f"{address} is in no group yet: {why}", over)
+    elif status.get("hindrance"):
+        yield Worry(Kind.NO_GROUP, f"{address} is in no group yet: {status['hindrance']}", over)
+
+
+def _of_group(status: dict[str, Any]) -> Iterator[Worry]:
+    address = status["address"]
+    for replica, other in status.get("silent", ()):
+        text = (
+            f"{address} does not hear replica {replica} at {other}: start it, mend the way there, or replace it if it"
+            " is lost (`dthreading members replace`)"
+        )
+        yield Worry(Kind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
+    if status["leader"] is None and status["role"] != "newcomer":
+        text = f"{address} hears no leader: {_why_leaderless(status)}"
+        yield Worry(Kind.NO_LEADER, text, f"{address} hears a leader again")
+    group, replica = status.get("sought") or (status["cluster"], 0)
+    if group != status["cluster"] and not descends(status["cluster"], group):
+        text = (
+            f"{address} is of the group {status['cluster']}, and the group {group} has its replica {replica} there. If"
+            " that one has lost its disk, this one hands out locks of its own: stop it, and start it on an empty"
+            f" directory with --join and --replace {replica}. Else remove that member from the group {group}"
+        )
+        yield Worry(Kind.TWO_GROUPS, text, f"the group {group} looks for no member at {address} any more")
+
+
+def _why_leaderless(status: dict[str, Any]) -> str:
+    if "in_reach" not in status:
+        return "without a majority of the members nothing is decided"
+    there, members = status["in_reach"], len(status["servers"])
+    count = f"{there} of the {members} members {'is' if there == 1 else 'are'} in reach"
+    if there > members // 2:
+        return f"{count}, and have not agreed on one. Look at their disks and their load, if it lasts"
+    return f"the majority is lost. {count}, and nothing is decided until there are {members // 2 + 1}: start the others"
+
+
+def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
+    """What is wrong around a replica that may be well itself."""
+    address = status["address"]
+    if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
+        when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))
+        text = f"{address} has a certificate that ends on {when}: put a new one in its file"
+        yield Worry(Kind.CERTIFICATE_ENDS, text, f"{address} has a new certificate")
+    over = f"the disk of {address} is in order again"
+    if status.get("directory_gone"):
+        text = (
+            f"{address} runs without its data directory, {status['directory']}, which was removed, moved or replaced:"
+            " it cannot be started again. Replace it (`dthreading members replace`) while the others run"
+        )
+        yield Worry(Kind.DIRECTORY_GONE, text, over)
+    elif (free := status.get("disk_free")) is not None and free < ROOM_BYTES + SNAPSHOTS * status["snapshot_bytes"]:
+        text = (
+            f"{address} has {free // 1_000_000} MB left on its disk, and ends when that is full: make room where"
+            f" {status['directory']} is"
+        )
+        yield Worry(Kind.DISK_FULL, text, over)
