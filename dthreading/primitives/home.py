@@ -29,7 +29,7 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["AtHome", "forget", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
+__all__ = ["AtHome", "busy", "forget", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
 
 sharing: Final = _thread.RLock()
 """Held while an object moves. Whoever has to know where it has gone waits for this."""
@@ -160,6 +160,16 @@ def soon_s() -> float:
     return settings.lease if settings.embedded else 1e-3
 
 
+_NEVER: Final = contextlib.nullcontext()
+
+
+def busy(proxy: object) -> Any:
+    """The lock under which a private object runs the user's code: a barrier its action. That code may need `sharing`,
+    so a move takes this one first.
+    """
+    return getattr(proxy, "_home_busy", _NEVER)
+
+
 def share(proxy: Proxy, named: Name | None = None) -> None:
     """From here on the group has it, and this process is one of those that use it.
 
@@ -172,7 +182,7 @@ def share(proxy: Proxy, named: Name | None = None) -> None:
         TypeError: it is a queue with an item that cannot be sent, and stays at home.
 
     """
-    with sharing:
+    with busy(proxy), sharing:
         if isinstance(proxy, AtHome):
             forget(weakref.ref(proxy))
             if named is not None:

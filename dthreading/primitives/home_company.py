@@ -23,7 +23,7 @@ from dthreading.connection import runtime
 from dthreading.connection.system import monotonic
 from dthreading.connection.threads import token_of
 from dthreading.primitives.home import AtHome, sharing
-from dthreading.primitives.home_locks import LockAtHome, OwnableAtHome, RLockAtHome
+from dthreading.primitives.home_locks import LockAtHome, OwnableAtHome, RLockAtHome, is_home
 from dthreading.primitives.home_rooms import BUSY_S, attach
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.session.calls import READ, RESTORE, TRY_ACQUIRE, WAIT_CONDITION
@@ -166,7 +166,7 @@ class Company:
         """Or it was not to be, and all go on waiting at home."""
         conditions, calls = self.at_home(), self.calls
         self.calls, self.twin = [], None
-        if not lock._home_open:
+        if not is_home(lock):
             for condition in conditions:
                 joined(condition)
             return

@@ -22,7 +22,7 @@ from dthreading.primitives.entering import STRIKES_MAX
 from dthreading.primitives.holds import Hold
 from dthreading.primitives.home import AtHome, share, sharing
 from dthreading.primitives.home_company import IN_COMPANY, Company, Waiter, joined, wake_all
-from dthreading.primitives.home_locks import OwnableAtHome, WayOut
+from dthreading.primitives.home_locks import OwnableAtHome, WayOut, is_home
 from dthreading.primitives.locks import RLock
 from dthreading.primitives.proxy import timeout_in_seconds
 
@@ -46,7 +46,7 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
             return
         self._lock = lock
         with sharing:
-            if isinstance(lock, OwnableAtHome) and lock._home_open:
+            if isinstance(lock, OwnableAtHome) and is_home(lock):
                 self._home_join(lock)
             else:
                 joined(self)
@@ -68,7 +68,7 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
         self._home.clear()
 
     def _peek(self, operation: str, *arguments: Any) -> Any:
-        is_here = operation == "waiters" and self._lock._home_open
+        is_here = operation == "waiters" and is_home(self._lock)
         return len(self._home) if is_here else Condition._peek(self, operation, *arguments)
 
     # --- waiting and waking
@@ -94,10 +94,10 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
         lock, line = self._lock, self._home
         company = lock._home
         # In this order: if the lock is here after nobody was in line, nobody waits in the group either.
-        if not line and lock._home_open and company.is_held():
+        if not line and is_home(lock) and company.is_held():
             return
         with company.mutex:
-            if lock._home_open:
+            if is_home(lock):
                 if not company.is_held():
                     raise RuntimeError("cannot notify on un-acquired lock")
                 woken = len(line) if n == -1 else min(n, len(line))
@@ -144,7 +144,7 @@ def _wait(condition: ConditionAtHome, waiter: Waiter) -> bool:
     mutex = company.mutex
     if not waiter.begun:
         with mutex:
-            if lock._home_open:
+            if is_home(lock):
                 if not company.is_held():
                     raise RuntimeError("cannot wait on un-acquired lock")
                 steps = functools.partial(line.append, waiter), company.let_go
@@ -156,7 +156,7 @@ def _wait(condition: ConditionAtHome, waiter: Waiter) -> bool:
         if not waiter.troubles:
             waiter.sleep()
         with mutex:
-            moved = waiter.call is not None and not lock._home_open
+            moved = waiter.call is not None and not is_home(lock)
             if not moved and waiter in line and waiter.left() == 0:
                 gone: list[None] = []
                 waiter.gone = gone

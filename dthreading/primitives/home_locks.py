@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lock and RLock at home: the interpreter's own, behind a way in that sees whether it is still the right one.
 
-The way in is Python: it takes the local lock *first* and looks whether the object is at home *then*. The way out is one
-step in C, since a signal handler that raises at the first line of an `__exit__` would leave the lock held. It is a
-`partial`, which can be pointed elsewhere while a `with` has it already.
+One rule holds with the GIL and without it: a thread takes or releases the local lock *first*, and looks *then* whether
+the object is at home. A move does it the other way round: it sets up a `Door`, looks who is inside, and closes the
+door. So the move sees what the thread did, or the thread sees the door. Only the ways out do not look, since they are
+C (`interpreter`); a move points them to Python before it begins.
 
-To move, the ways out are pointed to Python. If the local lock is free, the home closes while we have it, and the twin
-in the group need not even exist: whoever comes first makes it. If somebody is inside, the twin is acquired for him, and
-then the home closes.
+If nobody is inside, the twin in the group need not even exist: whoever comes first makes it. If somebody is, the twin
+is acquired for him before the door closes.
 """
 
 # ruff: noqa: B007, PLR1704, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
@@ -16,10 +16,10 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import functools
 import itertools
 import operator
 import weakref
-from functools import partial as _partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading.connection.system import monotonic
@@ -27,26 +27,61 @@ from dthreading.connection.threads import token_of
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
 from dthreading.primitives.home import AtHome, forget, homes, share, sharing, soon_s
+from dthreading.primitives.interpreter import NOBODY, Exit, Holder, holder_of, wait_for_exits
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.primitives.ownable import Ownable
-from dthreading.session.calls import RELEASE, RESTORE
+from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["LockAtHome", "OwnableAtHome", "RLockAtHome", "WayOut"]
+__all__ = ["LockAtHome", "OwnableAtHome", "RLockAtHome", "WayOut", "is_home"]
 
-LOOK_S: Final = 1.0
-"""How often whoever waits at home looks whether the lock is still there. It matters only where a lock was shared while
-somebody held it, and another process released it: nobody here would wake those who wait."""
+LOOK_S: Final = 0.02
+"""After this, whoever waits at home looks whether the lock is still there, and then after twice as long each time.
+Where it was shared while somebody held it, and is released in the group, nobody here wakes him."""
 
+LOOK_S_MAX: Final = 1.0
+"""The most between two looks."""
+
+ATTEMPTS: Final = 3
 TURN_S: Final = 0.02
-"""How long a move waits for an RLock that changes hands, before it looks again who has it."""
+"""At each such attempt to move an RLock, the move waits so long to have it itself: it may change hands all the time."""
 
 _AT_ONCE: Final = itertools.repeat(False)
 _NOT_YET: Final[Iterator[bool]] = iter(())
-_is_open: Final = operator.attrgetter("_home_open")
+_ANYBODY: Final = Holder(0, 1)
+"""Who holds a Lock: it has no owner."""
 _ref: Final = weakref.ref
+
+
+class Door:
+    """One attempt to close a lock's home. It fails if a thread comes by first: what the move saw may be out of date."""
+
+    __slots__ = ("_outcome", "_unclaimed")
+
+    def __init__(self) -> None:
+        # Dictionaries, since `setdefault` and `pop` decide between threads in one step.
+        self._outcome: dict[str, Holder | None] = {}
+        self._unclaimed = {"hold": True}
+
+    def close(self, inside: Holder) -> bool:
+        """With him inside, who has the group's lock then. Whether it has closed."""
+        return self._outcome.setdefault("inside", inside) is not None
+
+    def closed_on(self) -> Holder | None:
+        """Who was inside when it closed. None: it is open, and stays so."""
+        return self._outcome.setdefault("inside", None)
+
+    def claim(self) -> bool:
+        """True once: for the thread that takes over the hold of who was inside."""
+        return self._unclaimed.pop("hold", False)
+
+
+def is_home(lock: Ownable) -> bool:
+    """Whether the local lock still counts. Then a later move sees all that this thread has done to it so far."""
+    door = lock._home_door
+    return door is None or door.closed_on() is None
 
 
 class WayOut(property):
@@ -66,8 +101,9 @@ class OwnableAtHome(AtHome, Ownable):
 
     def _home_begin(self) -> None:
         lock = self._home_lock = type(self)._home_make()
-        self._home_leave = _partial(lock.__exit__)
-        self._home_open = True
+        self._home_exit, self._home_release = Exit(), Exit()
+        self._home_exit.to, self._home_release.to = lock.__exit__, lock.release
+        self._home_door = None
         self._home_taker = _NOT_YET
         homes.add(_ref(self, forget))
 
@@ -76,7 +112,7 @@ class OwnableAtHome(AtHome, Ownable):
         try:
             for taken in self._home_taker:
                 break
-            if taken and self._home_open:
+            if taken and self._home_door is None:
                 return taken
         except BaseException:
             if taken:
@@ -96,62 +132,43 @@ class OwnableAtHome(AtHome, Ownable):
         def __exit__(self, *error: object) -> None: ...
 
     else:
-        release = __exit__ = WayOut(operator.attrgetter("_home_leave"))
+        release = WayOut(operator.attrgetter("_home_release"))
+        __exit__ = WayOut(operator.attrgetter("_home_exit"))
 
     # --- the move
 
     def _home_move(self) -> None:
-        self._home_counted = []
-        leave = self._home_leave
-        leave.__setstate__((_leave, (self,), {}, None))
         try:
-            while self._home_open:
-                if not self._home_close_free():
-                    self._home_close_held()
+            _point_exits(self, functools.partial(_leave, self))
+            attempts = 0
+            while is_home(self) and not _close_free(self):
+                wait_for_exits()
+                attempts += 1
+                if attempts % ATTEMPTS or not isinstance(self, RLock):
+                    _close_held(self)
+                else:
+                    _wait_for_turn(self)
         finally:
-            if self._home_open:
-                leave.__setstate__((self._home_lock.__exit__, (), {}, None))
-                self._home_stay()
+            if is_home(self):
+                _reopen(self)
             else:
                 _become(self)
-        _check(self)
-
-    def _home_close_free(self) -> bool:
-        """Closes the home if nobody is inside, and says so."""
-        taken = False
-        try:
-            # From here to the end of the `finally` nothing is called but the lock itself, so nobody runs in between.
-            for taken in map(self._home_lock.acquire, _AT_ONCE):
-                break
-            if taken:
-                self._home_open = False
-        finally:
-            if taken:
-                self._home_lock.release()
-        return taken
-
-    def _home_close_held(self) -> None:
-        """Closes the home on whoever is inside; he has the group's lock then."""
-        raise NotImplementedError
 
     def _home_left(self, reference: weakref.ref[Any], seed: str) -> bool:
         """What is in a lock ends with those who hold it or wait for it. So a free one may be made anew by whoever comes
         first; all that parent and child must agree on is its name, and few will ever have to have one.
         """
-        if self._home_open:
-            self._home_counted = []
-            self._proxy_born = generation()
-            site = self._home_site
-            if site is not None and not site[3]:
-                self._home_site = (site[0], site[1], site[2], seed)
-            self._home_leave.__setstate__((_leave_by, (reference,), {}, None))
-            if not self._home_close_free():
-                return False
-        return True
+        if not is_home(self):
+            return True
+        self._proxy_born = generation()
+        site = self._home_site
+        if site is not None and not site[3]:
+            self._home_site = (site[0], site[1], site[2], seed)
+        _point_exits(self, functools.partial(_leave_by, reference))
+        return _close_free(self)
 
-    def _home_inherited(self, why: object) -> None:  # noqa: ARG002 - of a queue
-        if self._home_open:
-            self._home_lock._at_fork_reinit()
+    def _home_inherited(self, why: object) -> None:
+        """It is as it was at the fork, as in `threading`: the child may be inside its parent's `with`."""
 
     # --- what can be read
 
@@ -161,14 +178,12 @@ class OwnableAtHome(AtHome, Ownable):
         return self.fence
 
     def _at_fork_reinit(self) -> None:
-        if self._home_open:
+        if is_home(self):
             self._home_lock._at_fork_reinit()
         elif is_inherited(self._proxy_born):
             # Left to whoever comes first, and this child wants one of its own.
             self._home_lock._at_fork_reinit()
-            self._home_leave.__setstate__((self._home_lock.__exit__, (), {}, None))
-            self._home_stay()
-            self._home_open = True
+            _reopen(self)
         else:
             _gone(self)._at_fork_reinit(self)
 
@@ -178,22 +193,22 @@ class OwnableAtHome(AtHome, Ownable):
 
 def _wait(lock: OwnableAtHome, blocking: bool = True, timeout: float = -1, *, taken: bool = False) -> bool:
     """Not at once: somebody is inside, or the lock has been shared, or it is used for the first time."""
-    local = lock._home_lock
-    if lock._home_taker is _NOT_YET:
-        _begin(lock)
-    until = monotonic() + timeout if blocking and timeout >= 0 else None
-    left = timeout
     try:
-        while lock._home_open and not taken:
-            look = min(LOOK_S, left) if until is not None else LOOK_S if blocking else -1
-            for taken in map(local.acquire, (blocking,), (look,)):
+        if lock._home_taker is _NOT_YET:
+            _begin(lock)
+        until = monotonic() + timeout if blocking and timeout >= 0 else None
+        left, look = timeout, LOOK_S
+        while not taken and is_home(lock):
+            most = min(look, left) if until is not None else look if blocking else -1
+            for taken in map(lock._home_lock.acquire, (blocking,), (most,)):
                 break
             if not taken and until is not None:
                 left = max(0.0, until - monotonic())
-            if not taken and (not blocking or left == 0):
+            if not taken and (not blocking or left == 0) and is_home(lock):
                 return False
-        if taken and not lock._home_open:
-            taken = _counted(lock)
+            look = min(2 * look, LOOK_S_MAX)
+        if taken and not is_home(lock):
+            taken = _is_counted(lock)
         if taken:
             return taken
     except BaseException:
@@ -212,49 +227,85 @@ def _begin(lock: OwnableAtHome) -> None:
     lock._home_taker = map(lock._home_lock.acquire, _AT_ONCE)
 
 
-def _counted(lock: OwnableAtHome) -> bool:
-    """We have the local lock, and the home is closed. Whether we are inside all the same: it closed on us."""
-    counted = _took(lock._home_counted)
-    try:
-        lock._home_lock.release()
-    except RuntimeError:  # of an RLock: the move took it from us, and gave us the group's
-        return True
-    return counted
+def _is_counted(lock: OwnableAtHome) -> bool:
+    """We have taken the local lock, and the home is closed. Whether we are inside all the same: it closed on us."""
+    door, holder = lock._home_door, _holder(lock)
+    counted = door.closed_on() == holder and door.claim()
+    if isinstance(lock, RLock):
+        _let_go(lock)
+    else:
+        with contextlib.suppress(RuntimeError):  # any thread may release a Lock
+            lock._home_lock.release()
+    return bool(counted)
+
+
+def _let_go(lock: OwnableAtHome) -> None:
+    """Gives up the local RLock, which counts no more, so that whoever waits for it goes on to the group."""
+    if lock._home_door.closed_on().ident == _thread.get_ident():
+        lock._home_door.claim()
+    if lock._home_lock._is_owned():
+        lock._home_lock._release_save()
 
 
 def _back_out(lock: OwnableAtHome) -> None:
     """An interrupt has come after the local lock was taken."""
-    if lock._home_open or _counted(lock):
+    if is_home(lock) or _is_counted(lock):
         _leave(lock)
-
-
-def _if_open(lock: OwnableAtHome, way_out: Callable[[], Any]) -> Iterator[Any]:
-    """Has what `way_out` answers, unless the home is closed. Its `next` is one step from the look to the answer."""
-    return map(operator.call, itertools.compress((way_out,), map(_is_open, (lock,))))
 
 
 def _leave(lock: OwnableAtHome, *error: Any) -> None:
     """The way out while the lock moves, and after, for whoever has come in before."""
-    for _ in _if_open(lock, lock._home_lock.release):
-        _check(lock)
+    leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock
+    leave(lock, lambda: _gone(lock).__exit__(lock, *error) if error else _gone(lock).release(lock))
+
+
+def _leave_lock(lock: OwnableAtHome, in_group: Callable[[], object]) -> None:
+    if is_home(lock):
+        lock._home_lock.release()
+        if not is_home(lock):
+            _check(lock)
         return
-    counted = _took(lock._home_counted)
-    shared = _gone(lock)
+    counted = _claim(lock)
     try:
-        if error:
-            shared.__exit__(lock, *error)
-        else:
-            shared.release(lock)
+        in_group()
     finally:
         if counted:
             lock._home_lock.release()
 
 
+def _leave_rlock(lock: OwnableAtHome, in_group: Callable[[], object]) -> None:
+    before = _holder(lock)
+    if is_home(lock):
+        lock._home_lock.release()
+        if is_home(lock):
+            return
+        if lock._home_door.closed_on() != before:  # the move has seen this release
+            _let_go(lock)
+            return
+    _let_go(lock)
+    in_group()
+
+
 def _leave_by(reference: weakref.ref[OwnableAtHome], *error: Any) -> None:
-    """The same for a lock that nobody was inside of: it has its way out, which must not keep it alive."""
+    """The same for a lock that nobody was inside of: it has its ways out, which must not keep it alive."""
     lock = reference()
     if lock is not None:
         _leave(lock, *error)
+
+
+def _check(lock: OwnableAtHome) -> None:
+    """The group's Lock is held for whoever has the local one. If nobody has, it is free."""
+    if lock._home_lock.acquire(False):
+        try:
+            if _claim(lock):
+                _gone(lock).release(lock)
+        finally:
+            lock._home_lock.release()
+
+
+def _claim(lock: OwnableAtHome) -> bool:
+    """Of a Lock whose home is closed: whether it is this thread that takes over the group's."""
+    return lock._home_door.closed_on() is _ANYBODY and bool(lock._home_door.claim())
 
 
 def _gone(lock: OwnableAtHome) -> Any:
@@ -266,32 +317,83 @@ def _gone(lock: OwnableAtHome) -> Any:
     return lock._home_shared
 
 
-def _become(lock: OwnableAtHome) -> None:
-    """The last step: nothing of it is at home any more. A signal handler that uses it may do this, too, in between."""
-    AtHome._home_known(lock)
-    with contextlib.suppress(AttributeError):
-        lock._home_leave.__setstate__((_leave, (lock,), {}, None))  # for who has it already
-        lock.__class__ = lock._home_shared
-        del lock._home_leave
-    forget(weakref.ref(lock))
+# --- The steps of a move. No methods either: a signal handler that uses the lock may take the last one in between.
 
 
-def _check(lock: OwnableAtHome) -> None:
-    """The group's lock is held for whoever was inside. If nobody is, it is free. (Before it moves, there is none.)"""
-    if getattr(lock, "_home_counted", None) and lock._home_lock.acquire(False):
-        try:
-            if _took(lock._home_counted):
-                _gone(lock).release(lock)
-        finally:
+def _holder(lock: OwnableAtHome) -> Holder:
+    if isinstance(lock, RLock):
+        return holder_of(lock._home_lock)
+    return _ANYBODY if lock._home_lock.locked() else NOBODY
+
+
+def _point_exits(lock: OwnableAtHome, to: Callable[..., None]) -> None:
+    lock._home_exit.to = lock._home_release.to = to
+
+
+def _close_free(lock: OwnableAtHome) -> bool:
+    """Closes the home if nobody is inside, and says so."""
+    door = lock._home_door = Door()
+    return _holder(lock) is NOBODY and door.close(NOBODY)
+
+
+def _close_held(lock: OwnableAtHome) -> None:
+    """Closes the home on whoever is inside, unless he leaves meanwhile. He has the group's lock then."""
+    owner, depth = _holder(lock)
+    if not depth:
+        return
+    twin, token = lock._home_twin(), token_of(owner or _thread.get_ident())
+    if isinstance(lock, RLock):
+        fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, soon_s())
+        release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
+    else:
+        fence, session = twin._ask("acquire", (True, token), ACQUIRE, soon_s())
+        release = "release", (fence,)
+    if not session or fence is False:
+        raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
+    try:
+        lock._home_become(twin)
+        while is_home(lock):
+            door = lock._home_door = Door()
+            inside = _holder(lock)
+            if inside is NOBODY or inside.ident != owner:
+                break
+            twin._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
+            door.close(inside)
+    finally:
+        if is_home(lock):
+            twin._proxy_holds.forget_all()
+            twin._ask(*release, RELEASE)
+
+
+def _wait_for_turn(lock: OwnableAtHome) -> None:
+    """An RLock changes hands faster than the group answers. While this thread has it, the home closes on nobody."""
+    taken = False
+    try:
+        for taken in map(lock._home_lock.acquire, (True,), (TURN_S,)):
+            break
+        if taken and is_home(lock) and _holder(lock).depth == 1:
+            door = lock._home_door = Door()
+            door.close(NOBODY)
+    finally:
+        if taken and lock._home_lock._is_owned():
             lock._home_lock.release()
 
 
-def _took(counted: list[bool]) -> bool:
-    """Whether it was us who took the one element."""
-    try:
-        return counted.pop()
-    except IndexError:
-        return False
+def _reopen(lock: OwnableAtHome) -> None:
+    """It stays at home after all."""
+    lock._home_exit.to, lock._home_release.to = lock._home_lock.__exit__, lock._home_lock.release
+    lock._home_stay()
+    lock._home_door = None
+
+
+def _become(lock: OwnableAtHome) -> None:
+    """The last step: nothing of it is at home any more."""
+    AtHome._home_known(lock)
+    with contextlib.suppress(AttributeError):  # a signal handler has done it
+        _point_exits(lock, functools.partial(_leave, lock))  # for who has them already
+        lock.__class__ = lock._home_shared
+        del lock._home_exit, lock._home_release
+    forget(weakref.ref(lock))
 
 
 class LockAtHome(OwnableAtHome, Lock, shared=Lock):
@@ -301,95 +403,52 @@ class LockAtHome(OwnableAtHome, Lock, shared=Lock):
     _home_make: ClassVar[Any] = _thread.allocate_lock
 
     def locked(self) -> bool:
-        return bool(self._home_lock.locked() if self._home_open else _gone(self).locked(self))
-
-    def _home_close_held(self) -> None:
-        twin = self._home_twin()
-        if not twin._acquire(True, soon_s()):
-            raise GroupUnreachable(f"{self!r} is held, and to share it the group has to answer")
-        try:
-            self._home_become(twin)
-            self._home_counted.append(True)
-            self._home_open = False
-        except BaseException:
-            if self._home_open:
-                self._home_counted.clear()
-                twin._give_back()
-            raise
+        locked = self._home_lock.locked()
+        return bool(locked if is_home(self) else _gone(self).locked(self))
 
     def __repr__(self) -> str:
-        if not self._home_open:
-            return str(_gone(self).__repr__(self))
         state = "locked" if self._home_lock.locked() else "unlocked"
+        if not is_home(self):
+            return str(_gone(self).__repr__(self))
         return f"<{state} dthreading.Lock object {self._proxy_place()}>"
 
 
-def _held(lock: Any) -> tuple[int, int]:
-    """Owner and depth of an interpreter's RLock, which only its text tells; or of that text."""
-    owner, _, count = str(lock).partition("owner=")[2].partition(" count=")  # `<... owner=1 count=1 at 0x1>`
-    return int(owner), int(count.partition(" ")[0].rstrip(">"))
-
-
 class RLockAtHome(OwnableAtHome, RLock, shared=RLock):
-    """A private RLock. What the interpreter's own says of itself is exact: it is said in one step."""
+    """A private RLock."""
 
     __slots__ = ()
     _home_make: ClassVar[Any] = _thread.RLock
 
     def locked(self) -> bool:
-        return bool(_held(self._home_lock)[1] or (not self._home_open and _gone(self).locked(self)))
-
-    def _home_close_free(self) -> bool:
-        return not self._home_lock._is_owned() and super()._home_close_free()
-
-    def _home_close_held(self) -> None:
-        lock = self._home_lock
-        owner, depth = _held(held := repr(lock))
-        if not depth:
-            return
-        twin, token = self._home_twin(), token_of(owner)
-        fence, session = twin._ask("acquire_restore", (token, depth), RESTORE, soon_s())
-        if not session:
-            raise GroupUnreachable(f"{self!r} is held, and to share it the group has to answer")
-        try:
-            twin._proxy_holds.note(token, Hold(fence, session, depth))
-            self._home_become(twin)
-            # In one step: closed, and left by him, so that whoever waits at home goes on to the group. Unless somebody
-            # else has it by now, or the same thread another number of times.
-            steps = (_partial(setattr, self, "_home_open", False), lock._release_save)
-            same = map(operator.eq, itertools.repeat(held), map(repr, itertools.repeat(lock)))
-            any(map(operator.call, itertools.compress(steps, same)))
-        finally:
-            if self._home_open:
-                twin._proxy_holds.forget_all()
-                twin._ask("release_save", (token, fence), RELEASE)
-        if self._home_open and lock.acquire(True, TURN_S):
-            lock.release()
+        holder = _holder(self)
+        return bool(holder.depth if is_home(self) else _gone(self).locked(self))
 
     # --- what Condition and concurrent.futures ask of an RLock
 
     def _is_owned(self) -> bool:
-        return bool(self._home_lock._is_owned() or (not self._home_open and _gone(self)._is_owned(self)))
+        owned = self._home_lock._is_owned()
+        return bool(owned if is_home(self) else _gone(self)._is_owned(self))
 
     def _recursion_count(self) -> int:
-        owner, depth = _held(self._home_lock)
-        if owner == _thread.get_ident():
-            return depth
-        return 0 if self._home_open else int(_gone(self)._recursion_count(self))
+        depth = _holder(self).depth if self._home_lock._is_owned() else 0
+        return depth if is_home(self) else int(_gone(self)._recursion_count(self))
 
     def _release_save(self) -> tuple[int, int]:
-        left = next(_if_open(self, self._home_lock._release_save), None)
-        count, owner = left or _gone(self)._release_save(self)
-        return count, owner
+        if is_home(self):
+            count, owner = self._home_lock._release_save()
+            if is_home(self) or self._home_door.closed_on().ident != owner:
+                return count, owner
+        _let_go(self)
+        count, fence = _gone(self)._release_save(self)
+        return count, fence
 
     def _acquire_restore(self, state: tuple[int, int]) -> None:
-        self.acquire()
-        for _ in range(state[0] - 1):
+        for _ in range(state[0]):
             self.acquire()
 
     def __repr__(self) -> str:
-        if not self._home_open:
+        owner, depth = _holder(self)
+        if not is_home(self):
             return str(_gone(self).__repr__(self))
-        owner, depth = _held(self._home_lock)
         state = "locked" if depth else "unlocked"
         return f"<{state} dthreading.RLock object owner={owner} count={depth} {self._proxy_place()}>"

@@ -208,11 +208,6 @@ class HousedQueue(Housed):
     def _home_rooms(self) -> tuple[Room, ...]:
         return self._home.all_tasks_done, self._home.not_empty, self._home.not_full
 
-    def _home_reopen(self) -> None:
-        super()._home_reopen()
-        if self._home.is_shutdown:
-            self._home.shutdown()
-
     def _home_arguments(self) -> tuple[Any, ...]:
         return self._home.maxsize, False
 
@@ -242,4 +237,5 @@ class HousedQueue(Housed):
         self._home = self._home_kind(0)
         told = functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
         for room in self._home_rooms():
-            room.closed = told
+            with room.lock:
+                room.close(told)

@@ -3,6 +3,9 @@
 
 All of them keep their state under one lock and wait on conditions over it. A `Room` is such a condition. Once it is
 closed, whoever comes or waits hears `Moved`, and goes on in the group with the time that is left.
+
+Who waits for an event or at a barrier must not miss what happens while he is on his way there: a flag that is up for a
+moment, a reset. So the move begins his call in the group for him, before anybody else can reach the object there.
 """
 
 # ruff: noqa: B007, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
@@ -18,7 +21,9 @@ import time
 import weakref
 from typing import TYPE_CHECKING, Any, Final
 
+from dthreading.connection import runtime
 from dthreading.connection.system import monotonic
+from dthreading.connection.threads import token_of
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.home import AtHome, forget, homes, moving, on_its_way, sharing, soon_s
 from dthreading.session.calls import WAIT_EVENT
@@ -26,13 +31,34 @@ from dthreading.session.calls import WAIT_EVENT
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Housed", "Moved", "Room", "attach", "moved_to"]
+    from dthreading.session.calls import Manner
+
+__all__ = ["Housed", "Moved", "Room", "Sleeper", "attach", "moved_to"]
 
 
 BUSY_S: Final = 5.0
 """Longer than that no call keeps the lock of what it uses, however busy the machine is."""
 
 LOOK_S: Final = 1e-4
+
+
+class Sleeper:
+    """A thread that waits in a room."""
+
+    turned_out = False
+    gone = False
+    call: tuple[Any, Any] | None = None
+    """The client and the call that a move has begun for this thread."""
+
+    def __init__(self) -> None:
+        self.ident = _thread.get_ident()
+
+    def leave(self) -> None:
+        """It will not wait for a call, or no longer."""
+        self.gone = True
+        begun, self.call = self.call, None
+        if begun is not None:
+            begun[0].leave(begun[1])
 
 
 class Moved(Exception):
@@ -43,6 +69,8 @@ class Moved(Exception):
 
     remaining: float | None = None
     """Of the time of a call that has waited: each of its waits is given what the one before has left."""
+    sleeper: Sleeper | None = None
+    """Of a call that has waited."""
 
     def left(self, timeout: float | None) -> float | None:
         """Of the time that the call was given."""
@@ -65,19 +93,41 @@ class Room(_threading.Condition):
         self._room_taker = map(self.lock.acquire, itertools.repeat(True))
         self._room_leave = self.lock.__exit__
         self._room_lets_go = lets_go
-        self._room_turned_out: set[Any] = set()
+        self._room_sleepers: dict[Any, Sleeper] = {}
+        self._room_stays: Callable[[], Exception] | None = None
+        """What `closed` is but for a move."""
+        self.turned_out: list[Sleeper] = []
+        """Who waited when it closed, in order."""
         self.closed: Callable[[], Exception] | None = None
         """What whoever comes hears."""
 
     def close(self, why: Callable[[], Exception]) -> None:
         """From here on, with the lock held."""
+        if why is not Moved:
+            self._room_stays = why
         self.closed = why
-        self._room_turned_out.update(self._waiters)  # type: ignore[attr-defined]
+        self.turned_out = [self._room_sleepers[waiter] for waiter in self._waiters]  # type: ignore[attr-defined]
+        try:
+            self._room_turn_out()
+        except BaseException:  # an interrupt must not leave some of them asleep
+            self._room_turn_out()
+            raise
+
+    def _room_turn_out(self) -> None:
+        for sleeper in self.turned_out:
+            sleeper.turned_out = True
         self.notify_all()
 
     def open(self) -> None:
-        """As if it had never been closed; whoever was turned out comes again."""
-        self.closed = None
+        """The object stays after all; whoever was turned out comes again."""
+        self.closed = self._room_stays
+        for sleeper in self.turned_out:
+            sleeper.leave()
+
+    def check(self) -> None:
+        """Raises what whoever comes hears, if it is closed."""
+        if self.closed is not None:
+            raise self._room_refusal()
 
     def __enter__(self) -> bool:
         taken = False
@@ -99,9 +149,11 @@ class Room(_threading.Condition):
 
     def wait(self, timeout: float | None = None) -> bool:
         """As the standard library's. But no notification is lost on who is interrupted, or late, as it comes."""
+        self.check()
         begun = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
         waiter.acquire()
+        sleeper = self._room_sleepers[waiter] = Sleeper()
         self._waiters.append(waiter)  # type: ignore[attr-defined]
         self.lock.release()
         notified = False
@@ -111,29 +163,29 @@ class Room(_threading.Condition):
             else:
                 notified = waiter.acquire(True, timeout) if timeout > 0 else waiter.acquire(False)
         except BaseException:
+            sleeper.leave()
             if self._room_back(waiter, notified=notified):
                 self.notify()
             raise
         notified = self._room_back(waiter, notified=notified)
-        turned_out = waiter in self._room_turned_out
-        self._room_turned_out.discard(waiter)
-        if turned_out or (self.closed is not None and not self._room_lets_go):
-            moved = self._room_refusal()
-            if timeout is not None and isinstance(moved, Moved):
-                moved.remaining = max(0.0, timeout - (monotonic() - begun))
-            raise moved
+        if sleeper.turned_out or (self.closed is not None and not self._room_lets_go):
+            raise self._room_refusal(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
         return notified
 
-    def _room_refusal(self) -> Exception:
-        return Moved() if self.closed is None else self.closed()
+    def _room_refusal(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
+        error = (self.closed or Moved)()
+        if isinstance(error, Moved):
+            error.sleeper, error.remaining = sleeper, remaining
+        return error
 
     def _room_back(self, waiter: Any, *, notified: bool) -> bool:
         """Holds the lock again. Whether there was a notification after all."""
         self.lock.acquire()
-        if not notified and not waiter.acquire(False):
+        notified = notified or waiter.acquire(False)
+        if waiter in self._waiters:  # type: ignore[attr-defined]
             self._waiters.remove(waiter)  # type: ignore[attr-defined]
-            return False
-        return True
+        del self._room_sleepers[waiter]
+        return notified
 
 
 class Housed(AtHome):
@@ -170,6 +222,17 @@ class Housed(AtHome):
             for room in rooms:
                 room.close(Moved)
         return True
+
+    def _home_line_up(self, arguments: tuple[Any, ...], manner: Manner) -> None:
+        """Begins `wait` in the group for those who were turned out, each in his own name."""
+        client = runtime.client()
+        for sleeper in self._home._cond.turned_out:
+            if not sleeper.gone:
+                call = client.begin(self._proxy_target, "wait", (*arguments, token_of(sleeper.ident)), manner)
+                sleeper.call = client, call
+                client.is_parked(call)
+            if sleeper.gone:  # perhaps just now
+                sleeper.leave()
 
     def _home_reopen(self) -> None:
         for room in self._home_rooms():
@@ -228,6 +291,8 @@ def attach(twin: Any) -> None:
 
 def moved_to(proxy: Any) -> Any:
     """Who has the methods to go on with, for a call that has heard `Moved`."""
+    if not isinstance(proxy, Housed):
+        return proxy
     with sharing:
         if isinstance(proxy, Housed):
             if proxy._home_site is None and proxy._proxy_named.complaint is not None:

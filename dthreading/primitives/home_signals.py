@@ -5,18 +5,24 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import threading as _threading
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from dthreading.primitives.home_rooms import Housed, Moved, Room, moved_to
+from dthreading.connection.system import monotonic
+from dthreading.errors import GroupUnreachable
+from dthreading.primitives.home_rooms import Housed, Moved, Room, Sleeper, moved_to
+from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
+from dthreading.session.calls import WAIT_BARRIER, WAIT_EVENT
 
 __all__ = ["BarrierAtHome", "BoundedSemaphoreAtHome", "EventAtHome", "SemaphoreAtHome"]
 
 
-def _in_a_room(home: Any, lock: Any = None, *, lets_go: bool = False) -> Any:
+def _in_a_room(home: Any, *, lets_go: bool = False) -> Any:
     """That object of the standard library, which can be moved out of."""
-    home._cond = Room(lock, lets_go=lets_go)
+    home._cond = Room(lets_go=lets_go)
     return home
 
 
@@ -27,7 +33,8 @@ class EventAtHome(Event, Housed, shared=Event):
         self._home_open(_in_a_room(_threading.Event(), lets_go=True))
 
     def is_set(self) -> bool:
-        flag: bool = self._home._flag
+        home = self._home
+        flag: bool = home._flag if home._cond.closed is None else moved_to(self).is_set()
         return flag
 
     def set(self) -> None:
@@ -50,15 +57,24 @@ class EventAtHome(Event, Housed, shared=Event):
         try:
             return bool(self._home.wait(timeout))
         except Moved as moved:
-            timeout = moved.left(timeout)
-        return bool(moved_to(self).wait(timeout))
+            timeout, sleeper = moved.left(timeout), moved.sleeper or Sleeper()
+        try:
+            begun, event = monotonic(), moved_to(self)
+            if sleeper.call is not None:
+                client, call = sleeper.call
+                with contextlib.suppress(GroupUnreachable):  # its session has ended: it is asked again
+                    return client.end(call, timeout_in_seconds(timeout)).value is True
+        finally:
+            sleeper.leave()
+        return bool(event.wait(None if timeout is None else timeout - (monotonic() - begun)))
 
     def _home_is_new(self) -> bool:
-        return not self._home._flag
+        return not self._home._flag and not self._home._cond._waiters
 
     def _home_fill(self) -> None:
         if self._home._flag:
             Event.set(self)
+        self._home_line_up((), WAIT_EVENT)
 
     def _home_inherited(self, why: object) -> None:
         up = self._home._flag
@@ -132,24 +148,40 @@ class BoundedSemaphoreAtHome(SemaphoreAtHome, BoundedSemaphore, shared=BoundedSe
         return f"{self._home._value}/{self._home._initial_value}"
 
 
-def _action_of(barrier: Barrier) -> Any:
-    return barrier._action
+class LocalBarrier(_threading.Barrier):
+    """The standard library's, which can be moved out of."""
+
+    def __init__(self, parties: int, action: Any) -> None:
+        super().__init__(parties, action)
+        # An RLock knows its owner: the action runs with it held, and may be what shares the barrier.
+        self._cond = Room(_threading.RLock(), lets_go=True)
+
+    def _enter(self) -> None:
+        """Who has waited here for the last phase to drain was not let go: his phase is still to come."""
+        super()._enter()  # type: ignore[misc]
+        self._cond.check()
 
 
 class BarrierAtHome(Barrier, Housed, shared=Barrier):
-    """A private Barrier. Those who wait at it when it moves come to it again, in the group."""
+    """A private Barrier. Those who wait at it when it moves go on waiting in the group."""
 
     def _home_begin(self, parties: int) -> None:
-        # The action runs with the lock held, and may be what shares the barrier: so that must not wait for itself.
-        self._home_open(_in_a_room(_threading.Barrier(parties, _action_of(self)), _threading.RLock(), lets_go=True))
+        self._home_open(LocalBarrier(parties, self._action))
 
     def wait(self, timeout: float | None = None) -> int:
         timeout = self._timeout if timeout is None else timeout
         try:
             return int(self._home.wait(timeout))
         except Moved as moved:
-            timeout = moved.left(timeout)
-        return int(moved_to(self).wait(timeout))
+            timeout, sleeper = moved.left(timeout), moved.sleeper or Sleeper()
+        try:
+            barrier = moved_to(self)
+            if sleeper.call is not None:
+                client, call = sleeper.call
+                return self._pass(functools.partial(client.end, call, timeout_in_seconds(timeout)))
+        finally:
+            sleeper.leave()
+        return int(barrier.wait(timeout))
 
     def reset(self) -> None:
         try:
@@ -173,7 +205,8 @@ class BarrierAtHome(Barrier, Housed, shared=Barrier):
 
     @property
     def n_waiting(self) -> int:
-        return int(self._home.n_waiting)
+        waiting = self._home.n_waiting
+        return int(waiting if self._home._cond.closed is None else moved_to(self).n_waiting)
 
     @property
     def broken(self) -> bool:
@@ -182,22 +215,23 @@ class BarrierAtHome(Barrier, Housed, shared=Barrier):
     def _home_arguments(self) -> tuple[Any, ...]:
         return (self._home.parties,)
 
-    def _home_close(self, *, if_new: bool = False) -> bool:
-        if self._home._cond.lock._is_owned():
+    @property
+    def _home_busy(self) -> Any:
+        lock = self._home._cond.lock
+        if lock._is_owned():
             raise RuntimeError("a barrier cannot be shared by its own action")
-        return super()._home_close(if_new=if_new)
+        return lock
 
     def _home_is_new(self) -> bool:
-        return not self._home.broken
+        return not self._home.broken and not self._home._cond._waiters
 
     def _home_fill(self) -> None:
         if self._home.broken:
             Barrier.abort(self)
+        self._home_line_up((self._action is not None,), WAIT_BARRIER)
 
     def _home_inherited(self, why: object) -> None:
-        self._home = _in_a_room(
-            _threading.Barrier(self._home.parties, _action_of(self)), _threading.RLock(), lets_go=True
-        )
+        self._home = LocalBarrier(self._home.parties, self._action)
 
     def __repr__(self) -> str:
         home = self._home

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """SimpleQueue at home. A finalizer or signal handler may put in the middle of any call of it, and in the middle of its
-move, so it has no lock. Each step is one in C; whoever has put looks then whether that was still the right place.
+move, so `put` takes no lock: it looks afterwards whether that was still the right place. `get` takes one, or it might
+get what was put late, ahead of the items that are on their way to the group.
 """
 
 # ruff: noqa: TRY301 - whoever leaves the line, for whatever reason, passes on what he was woken for
@@ -14,7 +15,7 @@ import operator
 from collections import deque
 from itertools import repeat
 from queue import Empty
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection import runtime
 from dthreading.connection.system import monotonic
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 __all__ = ["SimpleQueueAtHome"]
 
+_NOTHING: Final = object()
+
 
 def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
     """All of them, each in the step that takes it out."""
@@ -40,13 +43,14 @@ def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
 class Line:
     """Items, and those who wait for one. Once closed it stays so: a queue that does not move after all gets another."""
 
-    __slots__ = ("closed", "items", "leaving", "waiting")
+    __slots__ = ("closed", "items", "leaving", "taking", "waiting")
 
     def __init__(self) -> None:
         self.items: deque[Any] = deque()
         self.leaving: list[Any] = []
         """Those that were taken out to be sent."""
         self.waiting: deque[Any] = deque()
+        self.taking = _thread.RLock()
         self.closed: Callable[[], Exception] | None = None
         """What whoever comes hears."""
 
@@ -57,7 +61,8 @@ class Line:
 
     def close(self, why: Callable[[], Exception]) -> None:
         """From here on. What somebody is just putting comes in all the same."""
-        self.closed = why
+        with self.taking:
+            self.closed = why
         while self.waiting:
             self.wake()
 
@@ -67,11 +72,12 @@ class Line:
         waiter: Any = None
         try:
             while True:
-                try:
-                    item = self.items.popleft()
-                except IndexError:
-                    pass
-                else:
+                with self.taking:
+                    try:
+                        item = self.items.popleft() if self.closed is None else _NOTHING
+                    except IndexError:
+                        item = _NOTHING
+                if item is not _NOTHING:
                     if self.waiting and self.items:
                         self.wake()  # who was woken for that one may have come too late, or not have slept yet
                     return item

@@ -82,17 +82,18 @@ def _share_all() -> None:
     seed = f"{os.urandom(16).hex()}-"
     _kept.clear()
     nowhere = _nowhere() if home.homes else None
-    with home.sharing:
-        for reference in list(home.homes):
-            private = reference()
-            if nowhere is not None:
-                _kept[id(private)] = nowhere
-                continue
-            try:
-                if private is not None and not private._home_left(reference, seed):
-                    home.share(private)
-            except Exception as error:  # noqa: BLE001 - whoever uses them will hear of it
-                _kept[id(private)] = error
+    for reference in list(home.homes):
+        private = reference()
+        if nowhere is not None:
+            _kept[id(private)] = nowhere
+            continue
+        try:
+            with home.busy(private), home.sharing:
+                is_left = not isinstance(private, home.AtHome) or private._home_left(reference, seed)
+            if private is not None and not is_left:
+                home.share(private)
+        except Exception as error:  # noqa: BLE001 - whoever uses them will hear of it
+            _kept[id(private)] = error
     if _kept:
         logger.warning(
             "%d private objects could not be shared before a fork, and stay the parent's: %s",

@@ -35,10 +35,10 @@ class Ownable(Entered):
     """What Lock and RLock share, and what a Condition needs of either."""
 
     __slots__ = (
-        "_home_counted",
-        "_home_leave",
+        "_home_door",
+        "_home_exit",
         "_home_lock",
-        "_home_open",
+        "_home_release",
         "_home_taker",
         "_proxy_born",
         "_proxy_holds",
@@ -54,11 +54,11 @@ class Ownable(Entered):
     """The interpreter's."""
     _home_taker: Iterator[bool]
     """Its next value is whether the local lock could be taken at once: one step from the try to the answer."""
-    _home_leave: Any
-    """The way out."""
-    _home_open: bool
-    _home_counted: list[bool]
-    """Has one element while the group's lock is held for whoever had the local one when the home closed."""
+    _home_exit: Any
+    _home_release: Any
+    """The ways out."""
+    _home_door: Any
+    """None until somebody begins to move it."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:

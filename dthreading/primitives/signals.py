@@ -253,9 +253,13 @@ class Barrier(Proxy):
         """
         seconds = timeout_in_seconds(self._timeout if timeout is None else timeout)
         arguments = (self._action is not None, runtime.thread_token())
+        return self._pass(lambda: self._ask("wait", arguments, WAIT_BARRIER, seconds))
+
+    def _pass(self, wait: Callable[[], Answer]) -> int:
+        """Waits by that, and runs the action if this party is told to."""
         acts, session = False, 0
         try:
-            (index, acts), session = self._ask("wait", arguments, WAIT_BARRIER, seconds)
+            (index, acts), session = wait()
             if acts:
                 assert self._action is not None, "only who brought an action is told to run one"
                 self._action()

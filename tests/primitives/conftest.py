@@ -2,6 +2,7 @@
 """A group inside the process for the tests of the mirrored API: all that is above the wire, without a socket."""
 
 import signal
+import sys
 import threading
 from unittest import mock
 
@@ -40,6 +41,15 @@ def late_group():
 def other(group):
     """Another process, as far as the group can tell."""
     return group.client("another process")
+
+
+@pytest.fixture
+def _hasty():
+    """Threads take turns often."""
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    yield
+    sys.setswitchinterval(before)
 
 
 class Background(threading.Thread):

@@ -64,6 +64,7 @@ class Quiet:
 
 
 @pytest.mark.parametrize("seed", range(100))
+@pytest.mark.filterwarnings("ignore:.* in a 'finally' block:SyntaxWarning")
 def test_a_call_is_in_a_loop_if_a_way_leads_back_to_it(seed):
     """Never outside of every loop of the text; always, where it is seen to be made twice."""
     chance = random.Random(seed)

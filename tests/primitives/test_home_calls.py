@@ -65,7 +65,7 @@ def state(thing):
 def waits_for_us(thread):
     """Whether it cannot share the object before our call goes on: it stands where one waits for others."""
     frame = sys._current_frames().get(thread.ident)
-    if frame is not None and frame.f_code.co_name in {"share", "_home_close"}:
+    if frame is not None and frame.f_code.co_name in {"share", "close", "_home_close"}:
         return True
     while frame is not None and frame.f_code.co_name not in {"_wait_for_others", "check"}:
         frame = frame.f_back

@@ -5,7 +5,6 @@ import copy
 import pickle
 import random
 import signal
-import sys
 import threading
 import time
 from pathlib import Path
@@ -32,14 +31,6 @@ OVER = {
 def condition(request):
     """Over each sort of lock."""
     return request.param()
-
-
-@pytest.fixture
-def _hasty():
-    before = sys.getswitchinterval()
-    sys.setswitchinterval(1e-5)
-    yield
-    sys.setswitchinterval(before)
 
 
 def is_home(thing):
@@ -309,7 +300,8 @@ def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_and_the_notification
         waiting = Waiting(background, struck, 0)
         if not outcome:
             waiting.threads.append(background(waiting._wait, 1, None))
-            until(lambda struck=struck, waiting=waiting: len(struck._home) == 2 or waiting.told)
+            second = waiting.threads[0].ident
+            until(lambda line=struck._home, second=second: any(one.ident == second for one in line.copy()))
         other = copy.copy(struck) if moves else struck
         with other:
             other.notify()

@@ -174,14 +174,6 @@ def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
     return trace
 
 
-@pytest.fixture
-def _hasty():
-    before = sys.getswitchinterval()
-    sys.setswitchinterval(1e-5)
-    yield
-    sys.setswitchinterval(before)
-
-
 @pytest.mark.usefixtures("late_group", "_hasty")
 @pytest.mark.parametrize("held", [False, True])
 def test_one_holder_at_a_time_while_it_moves(kind, held, background):

@@ -35,14 +35,6 @@ def is_home(thing):
     return isinstance(thing, home.AtHome)
 
 
-@pytest.fixture
-def _hasty():
-    before = sys.getswitchinterval()
-    sys.setswitchinterval(1e-5)
-    yield
-    sys.setswitchinterval(before)
-
-
 def now_and_then(frame, event, _):
     """A tracer that lets others run between two lines of the move."""
     if frame.f_code.co_filename not in MOVING:

@@ -150,16 +150,16 @@ def homes(baton: Baton) -> Iterator[None]:
     real_queue, real_signals = queue.threading, home_signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
         (home, {"sharing": sharing}),
-        (home_locks, {"sharing": sharing, "monotonic": _clock, "LOOK_S": LOOK_S}),
+        (home_locks, {"sharing": sharing, "monotonic": _clock, "LOOK_S": LOOK_S, "LOOK_S_MAX": LOOK_S}),
         (home_locks.LockAtHome, {"_home_make": staticmethod(lock)}),
         (home_locks.RLockAtHome, {"_home_make": partial(BatonRLock, baton)}),
         (home_rooms, {"sharing": sharing, "monotonic": _clock}),
-        (home_rooms, {"_thread": SimpleNamespace(allocate_lock=lock, LockType=_thread.LockType)}),
-        (home_simple, {"sharing": sharing, "monotonic": _clock, "_thread": SimpleNamespace(allocate_lock=lock)}),
+        (home_rooms, {"_thread": _but(_thread, allocate_lock=lock)}),
+        (home_simple, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
         (home_company, {"sharing": sharing, "monotonic": _clock}),
         (home_company, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
         (home_conditions, {"sharing": sharing, "Waiter": BatonWaiter}),
-        (home_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton))}),
+        (home_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
         (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),
     ]
