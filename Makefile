@@ -4,8 +4,10 @@
 VENV   := .venv
 PYTHON := $(VENV)/bin/python
 READY  := $(VENV)/.ready
-# The other interpreters that the standard library's own suites run on, where they are found.
-OTHERS := 3.11 3.12 3.13
+# The other interpreters that the standard library's own suites run on, where they are found; t: without the GIL.
+OTHERS := 3.11 3.12 3.13 3.14 3.14t 3.15
+# Our own tests of what depends on the interpreter, which run on each of them.
+OF_INTERPRETERS := $(addprefix tests/primitives/test_,interpreter.py bytecode.py naming.py home_locks.py home_moves.py home_scenes.py)
 # Processes that compute side by side, and that run tests of which many wait for other processes.
 JOBS    := 2
 TESTERS := 3
@@ -87,17 +89,20 @@ compat-running: $(READY)
 	$(PYTHON) -m pytest compat
 
 compat-others: $(READY)
-	@for version in $(OTHERS); do \
-	    if $(PYTHON) -c "import sys; sys.exit('%d.%d' % sys.version_info[:2] != '$$version')"; then continue; fi; \
-	    if found=$$(.ci/find-python $$version); then \
-	        $(MAKE) --no-print-directory .venv-$$version/.ready FOUND=$$found && \
-	        echo "compat on CPython $$version" && \
-	        .venv-$$version/bin/python -m pytest -q compat/stdlib --group local && \
-	        .venv-$$version/bin/python -m pytest -q compat/stdlib/test_locks.py --group memory || exit 1; \
-	    else \
-	        echo "compat: CPython $$version is not on this machine, so it was not tried"; \
-	    fi; \
-	done
+	@$(MAKE) --no-print-directory --jobs $(JOBS) --output-sync $(OTHERS:%=compat-on-%)
+
+compat-on-%: $(READY)
+	@if [ $* = $$($(PYTHON) -c "import sys; print('%d.%d%s' % (*sys.version_info[:2], sys.abiflags))") ]; then \
+	    echo "compat: CPython $* is the running one"; \
+	elif found=$$(.ci/find-python $*); then \
+	    $(MAKE) --no-print-directory .venv-$*/.ready FOUND=$$found && \
+	    echo "compat on CPython $*" && \
+	    .venv-$*/bin/python -m pytest -q compat/stdlib --group local --borrow-suites=$(PYTHON) && \
+	    .venv-$*/bin/python -m pytest -q compat/stdlib/test_locks.py -k Shared --group memory --borrow-suites=$(PYTHON) && \
+	    .venv-$*/bin/python -m pytest -q -m "not deep" $(OF_INTERPRETERS); \
+	else \
+	    echo "compat: CPython $* is not on this machine, so it was not tried"; \
+	fi
 
 .venv-%/.ready: pyproject.toml
 	[ -x .venv-$*/bin/python ] || $(FOUND) -m venv .venv-$*

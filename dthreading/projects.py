@@ -37,7 +37,7 @@ __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 TYPED: Final = ("<stdin>", "<python-input-")
 """How the interpreter calls the text that is typed after `python -i program.py`, among that program's names."""
 
-_OURS: Final = f"{os.path.dirname(__file__)}/"
+_OURS: Final = os.path.dirname(__file__) + os.sep
 
 
 class Place:

@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import gc
+import importlib.util
 import os
+import subprocess
 import weakref
 from typing import TYPE_CHECKING
 from unittest import mock
@@ -24,6 +26,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--group", choices=("replicas", "memory", "local"), default="replicas",
         help="three replicas as processes (the default), the same without disks, or one inside this process",
     )  # fmt: skip
+    parser.addoption("--borrow-suites", metavar="PYTHON", help="whose suites to run where this Python ships none")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Builds by conda-forge have `test.support`, and none of the tests."""
+    lender = config.getoption("--borrow-suites")
+    if lender and importlib.util.find_spec("test") and not importlib.util.find_spec("test.lock_tests"):
+        import test
+
+        folder = subprocess.check_output([lender, "-I", "-c", "import test; print(*test.__path__)"], text=True).strip()
+        test.__path__.append(folder)
+        print(f"this Python ships no suites: those in {folder} are run")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

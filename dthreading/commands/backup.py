@@ -18,6 +18,7 @@ from dthreading.connection import asking
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
 from dthreading.wire.backups import Checking
 from dthreading.wire.making import give
+from dthreading.wire.platforms import BINARY
 
 __all__ = ["add_parser"]
 
@@ -89,7 +90,7 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
     aside = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:
         with _writing():
-            file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
             give(file, aside.absolute().parent)
             while part:

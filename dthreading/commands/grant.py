@@ -19,6 +19,7 @@ from dthreading.connection.proving import read_key
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.certificates import NEEDED, make_certificate
 from dthreading.wire.grants import GRANT_BYTES_MAX, Grant, key_of
+from dthreading.wire.platforms import IS_POSIX
 from dthreading.wire.rights import CLIENT, OPERATOR
 
 __all__ = ["add_parser"]
@@ -63,7 +64,7 @@ def _keep_to_ourselves() -> None:
     """With the mask of most users, others may read a file that our output goes to; programs refuse such a one."""
     with contextlib.suppress(OSError, ValueError):  # no file, or another user's
         output = sys.stdout.fileno()
-        if stat.S_ISREG(os.fstat(output).st_mode):
+        if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
             os.fchmod(output, 0o600)
 
 

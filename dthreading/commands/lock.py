@@ -18,7 +18,6 @@ import dthreading
 from dthreading import config, projects
 from dthreading.commands.output import complain
 from dthreading.commands.questions import settings_of
-from dthreading.commands.supervising import Supervisor
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
 from dthreading.session import State
@@ -83,6 +82,10 @@ def _run(arguments: argparse.Namespace) -> int:
         raise ValueError("name the command to run: dthreading lock NAME -- COMMAND")
     if arguments.shared is not None and arguments.shared < 1:
         raise ValueError(f"--shared {arguments.shared} lets nobody in: it is at least 1")
+    if not hasattr(os, "fork"):
+        raise ValueError("`dthreading lock` needs the signals and forks of Linux or macOS")
+    from dthreading.commands.supervising import Supervisor  # noqa: PLC0415 - cannot be imported elsewhere
+
     # As we were given it: what is configured is put there.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     config.configure(namespace=arguments.namespace)

@@ -36,6 +36,7 @@ from dthreading.session import (
 )
 from dthreading.wire.messages import Status
 from dthreading.wire.places import readable
+from dthreading.wire.platforms import IS_LINUX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -392,7 +393,7 @@ def _clock_for(settings: Settings) -> Callable[[], float]:
     """Between machines, one that goes on while this one is suspended: the leader's does. On one host, the one that
     stops for both.
     """
-    local = all(server.startswith("unix:") for server in settings.servers)
+    local = IS_LINUX and all(server.startswith("unix:") for server in settings.servers)
     return monotonic if local else never_asleep
 
 

@@ -7,7 +7,6 @@ time is dialed or in use; a former one whose write end a thread still holds wait
 
 from __future__ import annotations
 
-import select
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +31,7 @@ from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.groups import descends
 from dthreading.wire.loading import loading
+from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
 
 if TYPE_CHECKING:
@@ -148,14 +148,14 @@ class Dialer:
         link = self.current
         if link is None:
             return False
-        if events & select.POLLOUT and link.wants_to_write:
+        if events & POLLOUT and link.wants_to_write:
             link.writable()
-        if not events & ~select.POLLOUT or link.broken is not None:
+        if not events & ~POLLOUT or link.broken is not None:
             return False
         if not link.role.ours:
             link.broken = f"the connection to {link.name} has ended"
             return False
-        return self._take_in(link, session, clock, receive=True) and events == select.POLLIN
+        return self._take_in(link, session, clock, receive=True) and events == POLLIN
 
     def catch_up(self, session: ClientSession | None, clock: Callable[[], float]) -> None:
         """Takes in what calling threads have read that is not for them."""

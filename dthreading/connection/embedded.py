@@ -26,6 +26,7 @@ from typing import Final
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.loading import loading
 from dthreading.wire.making import home_folder, make_folders
+from dthreading.wire.platforms import IS_LINUX
 from dthreading.wire.text import absolute
 
 __all__ = ["check_place", "directory", "guard", "private_folder", "server_name"]
@@ -37,9 +38,14 @@ def directory() -> str:
     """Where the group of this user on this machine keeps its data.
 
     Raises:
-        GroupUnreachable: this user has no home.
+        GroupUnreachable: this user has no home, or this system no replicas.
 
     """
+    if not IS_LINUX:
+        raise GroupUnreachable(
+            "set DTHREADING_SERVERS to the address of a dthreading-server: with nothing configured a group is started"
+            " on this machine, and that needs Linux"
+        )
     home = _home()
     base = os.environ.get("XDG_STATE_HOME", "")
     if not os.path.isabs(base):  # counts as not set, by the specification of that variable

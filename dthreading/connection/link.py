@@ -16,6 +16,7 @@ import contextlib
 import os
 import socket
 from collections import deque
+from errno import errorcode
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.read_role import ReadRole
@@ -26,7 +27,8 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
-from dthreading.wire.sockets import connect, to_unix
+from dthreading.wire.platforms import IS_POSIX
+from dthreading.wire.sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
     from dthreading.connection.resolve import Endpoint
@@ -45,8 +47,8 @@ WRITE_BYTES: Final = 256 * 1024
 
 
 NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
-"""A replica that has hung up must not end a program that has SIGPIPE at its default, as command-line tools do. (macOS
-has no such flag.)"""
+"""A replica that has hung up must not end a program that has SIGPIPE at its default, as command-line tools do. (On
+macOS `connect` sees to that.)"""
 
 NO_HURRY: Final = NO_SIGNAL | getattr(socket, "MSG_MORE", 0)
 """Linux keeps what is sent by TCP with this flag until more comes or the process ends, for 0.2 s at most: so a word
@@ -94,11 +96,10 @@ class Link:
         self._writer = 0
         self.written = 0
         """Counts writes, so that one who waits sees whether there is progress."""
-        self.socket = _socket_up_high(endpoint.family)
-        self._descriptor = Descriptor(self.socket.fileno())
+        self.socket, self._descriptor = _open(endpoint.family)
         try:
             self.socket.setblocking(False)
-            if endpoint.family != socket.AF_UNIX:
+            if endpoint.family != AF_UNIX:
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with contextlib.suppress(BlockingIOError):
                 connect(self.socket, endpoint.address)
@@ -201,7 +202,7 @@ class Link:
 
     def hurry(self) -> None:
         """What was written with `NO_HURRY`, and still waits for more, leaves now."""
-        if self.socket.family != socket.AF_UNIX and self._is_ours():
+        if self.socket.family != AF_UNIX and self._is_ours():
             with contextlib.suppress(OSError):  # it has ended
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # which sends all that there is
 
@@ -227,7 +228,8 @@ class Link:
         if self.connecting:
             code = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if code:
-                self.broken = f"connecting to {self.name} failed: {os.strerror(code)}"
+                why = os.strerror(code) if IS_POSIX else errorcode.get(code, code)  # no words for sockets there
+                self.broken = f"connecting to {self.name} failed: {why}"
                 return
             self.connecting = False
             self._connected()
@@ -333,7 +335,20 @@ class Link:
         self.socket.detach()
 
 
-def _socket_up_high(family: int) -> socket.socket:
-    """Where a program's own files do not come (see `system`)."""
+class _Handle:
+    """In the place of a `Descriptor` on Windows: a socket is no file there, so no program closes it with its files."""
+
+    def __init__(self, made: socket.socket) -> None:
+        self.close = made.close
+
+    def is_ours(self) -> bool:
+        return True
+
+
+def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
+    """A socket where a program's own files do not come (see `system`), and what closes it."""
     made = socket.socket(family, socket.SOCK_STREAM)
-    return socket.socket(family, socket.SOCK_STREAM, fileno=raised(made.detach()))
+    if not IS_POSIX:
+        return made, _Handle(made)
+    made = socket.socket(family, socket.SOCK_STREAM, fileno=raised(made.detach()))
+    return made, Descriptor(made.fileno())

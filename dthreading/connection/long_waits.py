@@ -16,6 +16,7 @@ from dthreading.connection.system import Thread
 from dthreading.connection.telling import INFO, logger
 from dthreading.errors import DThreadingError, NotAllowed
 from dthreading.session import ACQUIRE
+from dthreading.wire.platforms import LOCK_WAIT_S
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -38,12 +39,21 @@ _told: Final[dict[tuple[str, str], PendingCall]] = {}
 def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
     """Until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, when that has taken long."""
     if call.is_long or 0 <= most_s <= LONG_S:
-        call.wake.acquire(True, most_s)
-    elif not call.wake.acquire(True, LONG_S):
+        _wait(call, most_s)
+    elif not _wait(call, LONG_S):
         call.is_long = True
         if call.manner is ACQUIRE and logger.hears(INFO) and not _is_logging() and _is_first(call):
             with contextlib.suppress(RuntimeError):  # too many threads
                 Thread(target=_tell, args=(call, settings), name="dthreading-log", daemon=True).start()
+
+
+def _wait(call: PendingCall, most_s: float) -> bool:
+    """Whether it was woken."""
+    while LOCK_WAIT_S > 0 and not 0 <= most_s <= LOCK_WAIT_S:
+        if call.wake.acquire(True, LOCK_WAIT_S):
+            return True
+        most_s -= LOCK_WAIT_S
+    return bool(call.wake.acquire(True, most_s))
 
 
 def _is_logging() -> bool:

@@ -17,7 +17,6 @@ with them gives the whole connection up, as it is with writes: everything unansw
 
 from __future__ import annotations
 
-import select
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.system import poll as new_poll
@@ -25,6 +24,7 @@ from dthreading.connection.telling import logger
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_undisturbed
 from dthreading.wire.messages import Message, Reply
+from dthreading.wire.platforms import POLLIN
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,8 +52,6 @@ CROWD_S_MAX: Final = 1.0
 
 STUCK_S: Final = 1.0
 """After this a caller that has the role will not come back to it: the connection is given up. See `dialing`."""
-
-_READABLE: Final = select.POLLIN
 
 
 # --- a calling thread -----------------------------------------------------------------------------------------------
@@ -121,7 +119,7 @@ def _read(
         if descriptor < 0:
             return
         poll = new_poll()
-        poll.register(descriptor, _READABLE)
+        poll.register(descriptor, POLLIN)
     # An answer that came just before this turn has been read by whoever had the role. It is here, or in the service
     # thread's hands: then the lock is where to wait. (In this order: the frames are taken, then what they say is done.)
     if link.inbox or link.catching_up:

@@ -144,7 +144,10 @@ class Reporter:
                     import signal  # noqa: PLC0415 - for this alone
 
                 # A real signal: `_thread.interrupt_main` leaves the main thread asleep where it sleeps.
-                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+                if hasattr(signal, "pthread_kill"):
+                    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+                else:
+                    signal.raise_signal(signal.SIGINT)
             case "exit":
                 logger.error("this process ends, as on_lost='exit' says")
                 telling.finish()

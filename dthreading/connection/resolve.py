@@ -17,6 +17,7 @@ from dthreading import config
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.auth import is_loopback
 from dthreading.wire.loading import loading
+from dthreading.wire.sockets import AF_UNIX
 from dthreading.wire.text import family_of, is_numeric, rows_of
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class Endpoint(NamedTuple):
     @property
     def guarded(self) -> bool:
         """Whether the handshake needs the secret: a Unix socket's folder has let in nobody but its user."""
-        return self.family != socket.AF_UNIX
+        return self.family != AF_UNIX
 
     @property
     def encrypted(self) -> bool:
@@ -66,7 +67,9 @@ class Endpoint(NamedTuple):
 def numeric(server: str) -> Endpoint | None:
     """The endpoint of a path or a numeric address, which needs no look-up; None for anything else."""
     if server.startswith("unix:"):
-        return Endpoint(server, socket.AF_UNIX, server.removeprefix("unix:"))
+        if not hasattr(socket, "AF_UNIX"):
+            raise GroupUnreachable(f"{server} cannot be reached: this system has no Unix sockets. Name host:port")
+        return Endpoint(server, AF_UNIX, server.removeprefix("unix:"))
     host, colon, port = server.rpartition(":")
     if not colon:
         return None

@@ -31,6 +31,7 @@ from dthreading.connection.system import sleep
 from dthreading.connection.unused import Unused
 from dthreading.connection.waking import Waker
 from dthreading.session import Carrier, ClientSession, PendingCall, Target
+from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ class Service(Served):
             reads = self._keeper.reads(link, session, now)
             if not reads:
                 most_s = min(most_s, self._keeper.look_at(now) - now)
-            events = (select.POLLIN if reads else 0) | (select.POLLOUT if link.wants_to_write else 0)
+            events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
         self._listen(poll, session, now, self._due(session, now, most_s))

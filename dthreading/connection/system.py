@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import fcntl
 import functools
 import os
 import select
@@ -20,6 +19,7 @@ import threading
 import time
 
 from dthreading.errors import GroupUnreachable
+from dthreading.wire.platforms import POLLIN, POLLNVAL, POLLOUT, SLEEPLESS_CLOCK, duplicate
 
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ __all__ = [
 monotonic: Final = functools.partial(time.monotonic)
 sleep: Final = functools.partial(time.sleep)
 never_asleep: Final[Callable[[], float]] = (
-    functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else monotonic
+    monotonic if SLEEPLESS_CLOCK is None else functools.partial(time.clock_gettime, SLEEPLESS_CLOCK)
 )
 """A clock that goes on while the machine is suspended."""
 
@@ -63,7 +63,7 @@ HIGH: Final = 512
 def raised(number: int) -> int:
     """The same file under a high number, and the given one closed; or the given one, where there is no other."""
     try:
-        high = fcntl.fcntl(number, fcntl.F_DUPFD_CLOEXEC, HIGH)
+        high = duplicate(number, HIGH)
     except OSError:
         return number
     _close(number)
@@ -71,7 +71,7 @@ def raised(number: int) -> int:
 
 
 class _Poll:
-    """`select.poll` by way of `select.select`: eventlet takes the former away, and has the latter let others run."""
+    """`select.poll` by way of `select.select`: Windows has no other, and eventlet takes the former away."""
 
     def __init__(self) -> None:
         self._files: dict[int, int] = {}
@@ -81,17 +81,18 @@ class _Poll:
 
     def poll(self, timeout_ms: float | None = None) -> list[tuple[int, int]]:
         reading, writing = (
-            [file for file, events in self._files.items() if events & kind] for kind in (select.POLLIN, select.POLLOUT)
+            [file for file, events in self._files.items() if events & kind] for kind in (POLLIN, POLLOUT)
         )
         try:
-            readable, writable, _ = select.select(
-                reading, writing, (), None if timeout_ms is None else timeout_ms / 1000
+            # Windows tells of a connect that has failed in the third list.
+            readable, writable, failed = select.select(
+                reading, writing, writing, None if timeout_ms is None else timeout_ms / 1000
             )
         except (OSError, ValueError):  # one of them was closed, and whoever uses it finds out
-            return [(file, select.POLLNVAL) for file in self._files]
-        ready = dict.fromkeys(readable, select.POLLIN)
-        for file in writable:
-            ready[file] = ready.get(file, 0) | select.POLLOUT
+            return [(file, POLLNVAL) for file in self._files]
+        ready = dict.fromkeys(readable, POLLIN)
+        for file in (*writable, *failed):
+            ready[file] = ready.get(file, 0) | POLLOUT
         return list(ready.items())
 
 
@@ -182,6 +183,10 @@ class Pipe:
         self.reading, self._writing = (Descriptor(raised(number)) for number in _pipe())
         os.set_blocking(self.reading.number, False)
         os.set_blocking(self._writing.number, False)
+
+    def fileno(self) -> int:
+        """Of the end that is read."""
+        return self.reading.number
 
     def is_ours(self) -> bool:
         """Whether both ends still are. (To write where nobody reads would end a program that minds broken pipes.)"""

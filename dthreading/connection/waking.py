@@ -3,13 +3,47 @@
 
 from __future__ import annotations
 
+import contextlib
 import select
+import socket
 import weakref
 
 from dthreading.connection.system import Pipe
 from dthreading.errors import GroupUnreachable
+from dthreading.wire.platforms import IS_POSIX, POLLIN
 
 __all__ = ["Waker"]
+
+
+class SocketPair:
+    """In the place of a `Pipe` on Windows, where nothing but sockets can be waited for."""
+
+    def __init__(self) -> None:
+        self._reading, self._writing = socket.socketpair()
+        self._reading.setblocking(False)
+        self._writing.setblocking(False)
+        with contextlib.suppress(OSError):  # it is TCP on Windows, which holds small writes back
+            self._writing.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def fileno(self) -> int:
+        return self._reading.fileno()
+
+    def write(self) -> bool:
+        try:
+            self._writing.send(b"!")
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return True
+
+    def drain(self) -> bool:
+        try:
+            return bool(self._reading.recv(4096))
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+
+    def close(self) -> None:
+        self._reading.close()
+        self._writing.close()
 
 
 class Waker:
@@ -17,7 +51,7 @@ class Waker:
 
     def __init__(self) -> None:
         self._woken = False
-        self._pipe: Pipe | None = None
+        self._pipe: Pipe | SocketPair | None = None
         """None: not there yet, or the program has closed it."""
 
     def wake(self) -> None:
@@ -46,7 +80,7 @@ class Waker:
         self._woken = False
         if self._pipe is None:
             try:
-                pipe = Pipe()
+                pipe = Pipe() if IS_POSIX else SocketPair()
             except OSError as error:
                 raise GroupUnreachable(f"the client's thread cannot begin: {error.strerror}") from None
             # Not closed before nobody can reach this, or somebody would find no way to wake the thread.
@@ -56,17 +90,17 @@ class Waker:
     def listen(self, poll: select.poll) -> None:
         """The thread is about to sleep there."""
         if self._pipe is not None:
-            poll.register(self._pipe.reading.number, select.POLLIN)
+            poll.register(self._pipe.fileno(), POLLIN)
 
     def woke(self, descriptor: int) -> bool:
         """Whether that is what has ended the sleep."""
         pipe = self._pipe
-        if pipe is None or descriptor != pipe.reading.number:
+        if pipe is None or descriptor != pipe.fileno():
             return False
         if not pipe.drain():
             self._lose(pipe)
         return True
 
-    def _lose(self, pipe: Pipe) -> None:
+    def _lose(self, pipe: Pipe | SocketPair) -> None:
         if self._pipe is pipe:
             self._pipe = None

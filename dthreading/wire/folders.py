@@ -16,8 +16,10 @@ __all__ = ["PROJECT_FILES", "REPOSITORIES", "above_packages", "is_installed", "m
 PROJECT_FILES: Final = ("pyproject.toml", "setup.py")
 REPOSITORIES: Final = (".git", ".hg")
 
-INSTALLED: Final = ("/site-packages/", "/dist-packages/")
-_STANDARD_LIBRARY: Final = tuple({f"{os.path.dirname(path)}/" for path in (os.__file__, os.path.realpath(os.__file__))})
+INSTALLED: Final = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
+_STANDARD_LIBRARY: Final = tuple(
+    {os.path.dirname(path) + os.sep for path in (os.__file__, os.path.realpath(os.__file__))}
+)
 SCRIPTS: Final = ("/usr/bin", "/usr/local/bin", f"{sys.prefix}/bin", os.path.dirname(sys.executable))
 
 

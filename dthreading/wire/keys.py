@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.loading import loading
 from dthreading.wire.making import give, home_folder, make_folders
+from dthreading.wire.platforms import IS_POSIX
 from dthreading.wire.text import text_of
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ def load_keys(path: str | os.PathLike[str]) -> Keys:
     with open(path, "rb") as file:
         status = os.fstat(file.fileno())
         text = file.read(FILE_BYTES_MAX)
-    if stat.S_IMODE(status.st_mode) & stat.S_IRWXO:
+    if IS_POSIX and stat.S_IMODE(status.st_mode) & stat.S_IRWXO:
         raise NotAuthenticated(f"the secret file {path} can be read by others: run chmod 600 on it")
     return read_keys(text, os.fspath(path))
 

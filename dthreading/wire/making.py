@@ -11,6 +11,8 @@ import contextlib
 import os
 import stat
 
+from dthreading.wire.platforms import IS_POSIX
+
 __all__ = ["give", "home_folder", "make_folders"]
 
 
@@ -41,6 +43,8 @@ def make_folders(path: str | os.PathLike[str]) -> list[str]:
         with contextlib.suppress(FileExistsError):  # somebody else was faster
             os.mkdir(folder, 0o700)
             made.append(folder)
+            if not IS_POSIX:
+                continue
             descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             try:
                 give(descriptor, os.path.dirname(folder))
@@ -51,7 +55,7 @@ def make_folders(path: str | os.PathLike[str]) -> list[str]:
 
 def give(descriptor: int, folder: str | os.PathLike[str]) -> None:
     """What root has just made in `folder`, and has open, is from now on that folder's owner's."""
-    if os.geteuid() != 0:
+    if not IS_POSIX or os.geteuid() != 0:
         return
     owner, made = os.stat(folder or os.curdir), os.fstat(descriptor)
     # A second name would mean that somebody has put a file of root's there, to be given it.

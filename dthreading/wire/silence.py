@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import socket
 import struct
-import sys
 from typing import Final
 
 from dthreading.wire.auth import is_loopback
+from dthreading.wire.platforms import IS_LINUX
 
 __all__ = ["LOOK_S", "PROBE_S", "is_silent", "quiet_ms", "watch"]
 
@@ -48,7 +48,8 @@ def watch(connected: socket.socket, probe_s: float = PROBE_S) -> bool:
         return False
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     pace = max(1, round(probe_s))
-    for name, value in (("TCP_KEEPIDLE", pace), ("TCP_KEEPINTVL", pace), ("TCP_KEEPCNT", PROBES_MAX)):
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # as macOS calls it
+    for name, value in ((idle, pace), ("TCP_KEEPINTVL", pace), ("TCP_KEEPCNT", PROBES_MAX)):
         if hasattr(socket, name):  # else the system's own pace has to do
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     return True
@@ -56,7 +57,7 @@ def watch(connected: socket.socket, probe_s: float = PROBE_S) -> bool:
 
 def is_silent(connected: socket.socket) -> bool:
     """Whether the other machine has given no sign of life for too long, though it was asked for one."""
-    if sys.platform != "linux":
+    if not IS_LINUX:
         return False
     retransmits, probes, _, acknowledged_ms, round_trip_us = _known(connected)
     return bool(retransmits + probes >= TRIES and acknowledged_ms >= max(SILENT_MS, TRIPS * round_trip_us // 1000))
@@ -64,7 +65,7 @@ def is_silent(connected: socket.socket) -> bool:
 
 def quiet_ms(connected: socket.socket) -> int:
     """For how long the process at the other end of a TCP connection has said nothing; 0 where nobody can tell."""
-    return _known(connected)[2] if sys.platform == "linux" else 0
+    return _known(connected)[2] if IS_LINUX else 0
 
 
 def _known(connected: socket.socket) -> tuple[int, ...]:

@@ -14,8 +14,12 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from dthreading.wire.auth import ANOTHERS, UNIX, Binding
+from dthreading.wire.platforms import SO_NOSIGPIPE
 
-__all__ = ["PATH_BYTES_MAX", "Peer", "connect", "nameable", "peer_of", "to_unix"]
+__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "connect", "nameable", "peer_of", "to_unix"]
+
+AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
+"""On Windows no socket has it."""
 
 PATH_BYTES_MAX: Final = 103
 """What every system takes."""
@@ -29,7 +33,7 @@ def nameable(path: str) -> Iterator[str]:
         OSError: its folder cannot be opened.
 
     """
-    if len(os.fsencode(path)) <= PATH_BYTES_MAX:
+    if len(os.fsencode(path)) <= PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112
         yield path
         return
     above, name = os.path.split(path)
@@ -41,7 +45,10 @@ def nameable(path: str) -> Iterator[str]:
 
 
 def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> None:
-    """`connection.connect`, to a path of any length."""
+    """`connection.connect`, to a path of any length where the system allows."""
+    if SO_NOSIGPIPE:
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.SOL_SOCKET, SO_NOSIGPIPE, 1)
     if not isinstance(address, str):
         connection.connect(address)
         return
@@ -58,7 +65,7 @@ class Peer(NamedTuple):
 
 def peer_of(connection: socket.socket) -> Peer | None:
     """Who that is. None: it is no Unix socket, or the system cannot say."""
-    if connection.family != socket.AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
+    if connection.family != AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
         return None
     process, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
     return Peer(process, user)

@@ -30,7 +30,7 @@ def find_started(started: Started) -> str | None:
     """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
     # A file that isn't on this machine is another one's: there it may lie elsewhere, so its name has to do.
     is_away = bool(started.file) and not os.path.exists(started.file)
-    path = os.path.splitext(started.file)[0]
+    path = os.path.splitext(started.file)[0].replace("\\", "/")  # it may be a path of Windows
     for key in ("__main__", started.name, *sys.modules.copy()):
         module = sys.modules.get(key)
         if module is None:

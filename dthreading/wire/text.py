@@ -50,6 +50,8 @@ def absolute(path: str) -> str:
     """The file that `path` means now, in one spelling. (`os.path.abspath` makes another of it where ".." follows a
     link.)
     """
+    if os.altsep:  # Windows, which has drives, and follows no link before ".."
+        return os.path.abspath(path)
     parts = [part for part in path.split(os.sep) if part not in {"", os.curdir}]
     return os.path.join(os.sep if os.path.isabs(path) else os.getcwd(), *parts)
 

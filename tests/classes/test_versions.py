@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 import msgpack
-
 from compat.stdlib.run import find
+
 from dthreading.objects.packing import pack
 from tests.classes.bench import module_of
 

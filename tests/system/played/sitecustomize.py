@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""macOS or Windows, played on Linux: what the system in PLAYED_SYSTEM lacks is taken away before a program begins."""
+
+import multiprocessing.popen_spawn_posix  # noqa: F401 - the standard library still needs what Linux has
+import os
+import select
+import signal
+import socket
+import stat
+import sys
+import time
+
+ONLY_LINUX = {
+    os: "pidfd_open O_DIRECT fdatasync",
+    select: "epoll",
+    socket: "SO_PEERCRED MSG_NOSIGNAL MSG_MORE TCP_INFO TCP_KEEPIDLE",
+    time: "CLOCK_BOOTTIME",
+}
+ONLY_POSIX = {
+    os: "fork register_at_fork getuid geteuid fchmod fchown killpg set_blocking O_CLOEXEC O_DIRECTORY O_NOFOLLOW",
+    select: "poll POLLIN POLLOUT POLLERR POLLHUP POLLNVAL",
+    signal: "pthread_kill SIGHUP SIGQUIT SIGKILL SIGUSR1 SIGUSR2 SIGPIPE SIGSTOP SIGCONT",
+    socket: "AF_UNIX",
+    time: "clock_gettime CLOCK_MONOTONIC",
+}
+
+
+def take_away(lacking):
+    for module, names in lacking.items():
+        for name in names.split():
+            vars(module).pop(name, None)
+
+
+def play_windows():
+    """Sockets are no files there, nothing else can be waited for, and all files seem open to everybody."""
+    fstat, choose, pair = os.fstat, select.select, socket.socketpair
+
+    def is_socket(number):
+        return stat.S_ISSOCK(fstat(number).st_mode)
+
+    def status_of_file(number):
+        if is_socket(number):
+            raise OSError("a socket is no file descriptor")
+        mode, *rest = fstat(number)
+        return os.stat_result((mode | 0o666, *rest))
+
+    def choose_among_sockets(reading, writing, failing, timeout=None):
+        if not all(map(is_socket, [*reading, *writing, *failing])):
+            raise SystemError("select takes sockets alone")  # no OSError, which would pass for a closed one
+        return choose(reading, writing, failing, timeout)
+
+    os.fstat, select.select = status_of_file, choose_among_sockets
+    socket.socketpair = lambda family=socket.AF_UNIX: pair(family)
+    sys.modules["fcntl"] = None
+    take_away(ONLY_POSIX)
+
+
+take_away(ONLY_LINUX)
+if os.environ["PLAYED_SYSTEM"] == "Windows":
+    play_windows()  # `sys.platform` stays, or the standard library would ask for what Windows alone has
+else:
+    sys.platform = "darwin"
