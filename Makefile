@@ -36,12 +36,13 @@ help:
 	@echo "make clean    remove everything that was built or installed here"
 
 # pip reads pyproject.toml, so its date decides whether the environment is up to date.
-$(READY): pyproject.toml
+$(READY): pyproject.toml tests/testing/plugins.txt
 	@found=$$(.ci/find-python) || { \
 	    echo "No CPython 3.11 or later that can make virtual environments was found (Debian: apt install python3-venv)" >&2; \
 	    exit 1; }; \
 	[ -x $(PYTHON) ] || $$found -m venv $(VENV)
 	$(PYTHON) -m pip install --quiet --disable-pip-version-check --editable '.[dev]'
+	$(PYTHON) -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/pytest-plugins -r tests/testing/plugins.txt
 	@touch $(READY)
 
 demo: $(READY)

@@ -7,9 +7,19 @@ It imports nothing, and does nothing until an option asks for a group: `dthreadi
 from __future__ import annotations
 
 import os
+import sys
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
+
+MARKS = {
+    "nemesis": "nemesis(*faults, every=seconds): harm the group while the test runs (dthreading)",
+    "leaves_locks": "leaves_locks: the test may end while it holds or awaits shared objects (dthreading)",
+}
+
+PYTESTS = frozenset({"parametrize", "usefixtures", "filterwarnings"})
+"""Marks that very many tests have, and that need no closer look."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,21 +37,43 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run the tests by pytest-xdist on N machines, which are network namespaces, or on the hosts that a TOML"
         " file names; each replica has a machine, too",
     )
+    group.addoption(
+        "--nemesis-seed", type=int, metavar="N", help="strike as the nemesis did that has printed this seed"
+    )
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """A `conftest.py` may import modules that use the group."""
+    if _is_asked_for(early_config.known_args_namespace):
+        _plugin().begin(early_config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Bring the plugin itself, where a group is asked for."""
-    config.addinivalue_line(
-        "markers", "nemesis(*faults, every=seconds): harm the group while the test runs (dthreading)"
-    )
-    config.addinivalue_line(
-        "markers", "leaves_locks: the test may end while it holds or awaits shared objects (dthreading)"
-    )
-    option = config.option
-    if hasattr(config, "workerinput") or option.dthreading is not None or option.machines is not None:
-        from dthreading.testing import plugin  # noqa: PLC0415 - see above
+    for line in MARKS.values():
+        config.addinivalue_line("markers", line)
+    if "dthreading" in getattr(config, "workerinput", ()) or _is_asked_for(config.option):
+        _plugin().configure(config)
 
-        plugin.configure(config)
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """A test that is marked for faults does not pass without them."""
+    for mark in item.iter_markers():
+        if mark.name == "nemesis":
+            if _lines_on("nemesis", item.config) == [MARKS["nemesis"]]:  # else the project has a mark of that name
+                _tests(item.config)
+        elif mark.name not in PYTESTS and "dthreading" in sys.modules and not _lines_on(mark.name, item.config):
+            import difflib  # noqa: PLC0415 - see above
+
+            for meant in difflib.get_close_matches(mark.name.lower(), MARKS, n=1, cutoff=0.8):
+                pytest.fail(f"the mark {mark.name} does nothing: is it to be {meant}?", pytrace=False)
+
+
+@pytest.fixture
+def machines(pytestconfig: pytest.Config) -> Iterator[Any]:
+    """Makes machines by their names, on which the test starts programs, and strikes them."""
+    with _tests(pytestconfig).machines() as commanded:
+        yield commanded
 
 
 @pytest.fixture(scope="session")
@@ -66,6 +98,20 @@ def worker_lock(pytestconfig: pytest.Config) -> Any:
 def unused_name() -> str:
     """A name for a lock or queue that nobody has."""
     return f"unused-{os.urandom(16).hex()}"
+
+
+def _is_asked_for(options: Any) -> bool:
+    return options.dthreading is not None or options.machines is not None
+
+
+def _plugin() -> Any:
+    from dthreading.testing import plugin  # noqa: PLC0415 - see above
+
+    return plugin
+
+
+def _lines_on(mark: str, config: pytest.Config) -> list[str]:
+    return [line for line in config.getini("markers") if line.partition(":")[0].partition("(")[0].strip() == mark]
 
 
 def _tests(config: pytest.Config) -> Any:

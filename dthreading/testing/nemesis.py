@@ -16,9 +16,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Final, Protocol, Self, TypeAlias
+from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
 
-__all__ = ["NEMESES", "Group", "Nemesis", "Replica"]
+from dthreading.testing import NotHere
+
+__all__ = ["NEMESES", "Group", "Nemesis", "Replica", "Striker"]
 
 
 class Replica(Protocol):
@@ -133,7 +135,7 @@ def _slow_disk(group: Any, luck: random.Random) -> Iterator[str]:
 def _replace_member(group: Any, luck: random.Random) -> Iterator[str]:
     """One is lost with its disk, and another begins anew at its address; or it gives its place to one elsewhere."""
     victim = _leading(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
-    if luck.random() < 0.5 or len(group.replicas) == 1:
+    if luck.random() < 0.5:
         yield f"{victim.name} gives its place to {group.replace(victim).name}"
         return
     group.kill(victim)
@@ -154,6 +156,8 @@ NEMESES: Final[dict[str, Strike]] = {
 }
 """By the names that tests use."""
 
+CUTS: Final = frozenset({"partition-leader", "one-way-cuts"})
+
 
 def _leading(group: Group, luck: random.Random) -> Any:
     """The leader; while there is none, anybody."""
@@ -169,77 +173,153 @@ def _killed(group: Group, victim: Any) -> Iterator[str]:
         group.start(victim)
 
 
-class Nemesis:
-    """Strikes from a thread of its own while the context lasts.
+class Striker:
+    """Strikes from a thread of its own while the context lasts, for the first time before it begins. One that has
+    struck nothing in the end raises AssertionError: its test has shown nothing.
 
     Args:
-        group: whom.
-        kinds: names of `NEMESES`; each time one of them, by chance.
+        kinds: of strikes; each time one of them, by chance.
         every: seconds from the beginning of one strike to that of the next.
         lasts: seconds that one lasts at most; by default half of `every`. Most are much shorter.
         seed: of what is left to chance. The same one chooses the same strikes; what comes of them is another matter.
 
     Raises:
-        ValueError: there is no nemesis of that name, or the group has nothing that it could do.
+        ValueError: there is no nemesis of that name.
 
     """
 
-    def __init__(
-        self, group: Group, *kinds: str, every: float = 2.0, lasts: float | None = None, seed: int | None = None
-    ) -> None:
-        unknown = [kind for kind in kinds if kind not in NEMESES]
+    KINDS: ClassVar[Sequence[str]]
+
+    def __init__(self, *kinds: str, every: float = 2.0, lasts: float | None = None, seed: int | None = None) -> None:
+        unknown = [str(kind) for kind in kinds if kind not in self.KINDS]
         if unknown or not kinds:
-            raise ValueError(f"which nemesis? {', '.join(unknown) or 'none'} is not among {', '.join(NEMESES)}")
-        if "slow-disk" in kinds and getattr(group, "slow_disk", None) is None:
-            raise ValueError("slow-disk: the disks of this group's replicas cannot be slowed")
-        if "replace-member" in kinds and getattr(group, "replace", None) is None:
-            raise ValueError("replace-member: this group cannot replace its replicas")
+            raise ValueError(f"which nemesis? {', '.join(unknown) or 'none'} is not among {', '.join(self.KINDS)}")
         if every <= 0:
             raise ValueError(f"every must be more than 0 seconds, not {every}")
         self.strikes = 0
         """How many there were."""
         self.seed = random.randrange(1 << 32) if seed is None else seed
-        self._group = group
         self._kinds = kinds
         self._every = every
         self._lasts = every / 2 if lasts is None else lasts
+        self._over = self._awaited = 0
+        """How many of the strikes are mended, and how many `wait` has waited for."""
         self._story: list[str] = []
         self._error: BaseException | None = None
+        self._changed = threading.Condition()
         self._ending = threading.Event()
         self._thread = threading.Thread(target=self._run, name="nemesis", daemon=True)
 
     def __enter__(self) -> Self:
         self._began = time.monotonic()
+        has_victims = self._begin()
         self._thread.start()
+        try:
+            self._until(lambda: self.strikes > 0 or not has_victims)
+        except BaseException:
+            self._end()
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
-        self._ending.set()
-        self._thread.join()
+        self._end()
         if error is not None:
             error.add_note(str(self))
         elif self._error is not None:
             raise self._error
-        else:
-            self._group.wait_until_ready()
+        elif not self.strikes:
+            raise AssertionError(f"the nemesis has struck nothing ({', '.join(self._kinds)}): it found no victim")
 
     def __str__(self) -> str:
         head = f"{self.strikes} strikes of {', '.join(self._kinds)} (seed {self.seed})"
         return "\n".join([head, *self._story])
 
+    def wait(self, strikes: int = 1) -> None:
+        """Until so many strikes are over, besides those that were waited for before."""
+        for _ in range(strikes):
+            self._awaited += 1
+            self._until(lambda: self._over >= self._awaited)
+
+    # --- what each kind of nemesis has of its own
+
+    def _begin(self) -> bool:
+        """Whether there is somebody to strike yet."""
+        return True
+
+    def _patience_s(self) -> float | None:
+        """How long a strike may take."""
+        return None
+
+    def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
+        """Harms, calls `_struck`, and mends after `seconds` or when the context ends."""
+        raise NotImplementedError
+
+    # --- inside
+
+    def _struck(self, done: str) -> None:
+        with self._changed:
+            self.strikes += 1
+            self._story.append(f"{time.monotonic() - self._began:8.2f} s  {done}")
+            self._changed.notify_all()
+
+    def _until(self, condition: Callable[[], bool]) -> None:
+        seconds = self._patience_s()
+        with self._changed:
+            if not self._changed.wait_for(lambda: self._error or condition(), seconds):
+                raise TimeoutError(f"the nemesis has finished no strike in {seconds:g} s: does any program run?")
+        if self._error is not None:
+            raise self._error
+
+    def _end(self) -> None:
+        self._ending.set()
+        self._thread.join()
+
     def _run(self) -> None:
         luck = random.Random(self.seed)
-        try:
-            while not self._ending.is_set():
-                began = time.monotonic()
-                # All that is chosen is chosen by numbers of its own: how a group fares must not change what comes next.
+        while not self._ending.is_set() and self._error is None:
+            began = time.monotonic()
+            try:
+                # All that is chosen is chosen by numbers of its own: how a strike goes must not change the next one.
                 self._strike(luck.choice(self._kinds), random.Random(luck.random()), luck.random() ** 2 * self._lasts)
-                self._ending.wait(max(0.0, began + self._every - time.monotonic()))
-        except BaseException as error:  # noqa: BLE001 - raised where the context ends
-            self._error = error
+            except BaseException as error:  # noqa: BLE001 - raised where the test waits, or the context ends
+                self._error = error
+            with self._changed:
+                self._over = self.strikes
+                self._changed.notify_all()
+            self._ending.wait(max(0.0, began + self._every - time.monotonic()))
+
+
+class Nemesis(Striker):
+    """Strikes the replicas of `group`. The kinds are names of `NEMESES`; all else is as for `Striker`.
+
+    Raises:
+        ValueError: there is no nemesis of that name, or the group has nothing that it could do.
+        NotHere: the group has no links, or too few replicas for it.
+
+    """
+
+    KINDS: ClassVar = tuple(NEMESES)
+
+    def __init__(
+        self, group: Group, *kinds: str, every: float = 2.0, lasts: float | None = None, seed: int | None = None
+    ) -> None:
+        super().__init__(*kinds, every=every, lasts=lasts, seed=seed)
+        if "slow-disk" in kinds and getattr(group, "slow_disk", None) is None:
+            raise ValueError("slow-disk: the disks of this group's replicas cannot be slowed")
+        if "replace-member" in kinds and getattr(group, "replace", None) is None:
+            raise ValueError("replace-member: this group cannot replace its replicas")
+        if not CUTS.isdisjoint(kinds) and (need_links := getattr(group, "need_links", None)):
+            need_links()
+        if len(group.replicas) == 1 and (vain := sorted({*CUTS, "replace-member"}.intersection(kinds))):
+            raise NotHere(f"{vain[0]} does nothing to a group of one replica: start a group of 3")
+        self._group = group
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+        super().__exit__(kind, error, _)
+        if error is None:
+            self._group.wait_until_ready()
 
     def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
         with NEMESES[kind](self._group, luck) as done:
-            self.strikes += 1
-            self._story.append(f"{time.monotonic() - self._began:8.2f} s  {done}, for {seconds:.2f} s")
+            self._struck(f"{done}, for {seconds:.2f} s")
             self._ending.wait(seconds)

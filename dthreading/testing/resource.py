@@ -19,16 +19,27 @@ import itertools
 import json
 import os
 import threading
+import time
+import weakref
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from dthreading.connection.threads import thread_token
+from dthreading.primitives.holds import Holds
+from dthreading.primitives.records import outliving
 from dthreading.testing.history.recorded import from_plain, to_plain
 from dthreading.testing.local import speaking
+from dthreading.testing.story import Event
 
-__all__ = ["Outdated", "Resource"]
+__all__ = ["Outdated", "Resource", "in_use"]
 
 _instances: Final = itertools.count(1)
+_alive: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
+
+LOST_MAX: Final = 10
+"""So many lost writes are told."""
 
 
 class Outdated(PermissionError):
@@ -51,8 +62,13 @@ class _State:
     refused: int = 0
     """How many reads and writes came with a fence that was out of date."""
 
-    def take(self, who: str, fence: int | None, written: list[Any]) -> bool:
-        """One line: whether it was let in."""
+    writers_fence: int | None = None
+    reading: dict[int, bool] = field(default_factory=dict)
+    """By process, whether the last thing that it did was to read."""
+
+    def take(self, line: str, who: str, fence: int | None, written: list[Any], held: int | None = None) -> bool:
+        """One line: whether it was let in. `held`: the fence that the caller had, whether it gave it or not."""
+        self.reading[int(line.partition(".")[0])] = not written
         if fence is not None and fence < self.highest:
             self.refused += 1
             return False
@@ -61,9 +77,12 @@ class _State:
             value = from_plain(written[0])
             version, with_fence = self.known.get(who, (self.version, fence))
             if version != self.version and with_fence in {fence, None}:  # else what he knew was of a former grant
-                self.lost.append(f"{who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen")
+                lost = f"{who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
+                if held is not None and held < (self.writers_fence or 0):
+                    lost += f": the fence went back from {self.writers_fence} to {held}"
+                self.lost.append(lost)
             self.version += 1
-            self.value, self.writer = value, who
+            self.value, self.writer, self.writers_fence = value, who, held
         self.known[who] = self.version, fence
         return True
 
@@ -80,13 +99,20 @@ class Resource:
     def __init__(self, path: str | os.PathLike[str], initial: Any = None) -> None:
         self.path = Path(path)
         self._file = os.open(path, os.O_CREAT | os.O_RDWR | os.O_APPEND | os.O_CLOEXEC, 0o666)
+        weakref.finalize(self, os.close, self._file)
+        self._initial = initial
         self._state = _State(initial)
         self._upto = 0
         self._numbers = itertools.count(1)
-        self._me = f"{os.getpid()}.{next(_instances)}"
+        number = next(_instances)
+        self._me = f"{os.getpid()}.{number}"
         self._answers: dict[str, tuple[bool, Any]] = {}
         """By line, of this process's own: whether it was let in, and what was there then."""
         self._reading = threading.Lock()
+        _alive[number] = self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Resource, (self.path.absolute(), self._initial)
 
     def read(self, fence: int | None = None, *, who: str = "") -> Any:
         """The value. With a fence, nobody with a smaller one is let in after this.
@@ -125,13 +151,40 @@ class Resource:
 
         """
         self._catch_up()
-        if self._state.lost:
-            raise AssertionError(f"{self.path.name}: " + "\n    ".join(self._state.lost))
+        if lost := self._state.lost:
+            more = [f"and {len(lost) - LOST_MAX} more"] if len(lost) > LOST_MAX else []
+            raise AssertionError(f"{self.path.name}: " + "\n    ".join([*lost[:LOST_MAX], *more]))
+
+    def readers(self) -> dict[int, bool]:
+        """Of each process that has used it, by its id: whether it has read it and not written it since."""
+        self._catch_up()
+        with self._reading:
+            return dict(self._state.reading)
+
+    def events(self) -> Iterator[Event]:
+        """All that was done to it."""
+        state = _State(self._initial)
+        lines: list[list[Any]] = [[*json.loads(text), None, 0.0][:6] for text in self._whole_lines(0).splitlines()]
+        latest = 0.0
+        for number, (line, who, fence, written, held, began) in enumerate(lines):
+            # Who stood still between his look at the clock and his line has come just before the next one.
+            at = latest = began if began >= latest else max(latest, lines[min(number + 1, len(lines) - 1)][5])
+            lost = len(state.lost)
+            let_in = state.take(line, who, fence, written, held)
+            process = f"process {line.partition('.')[0]}"
+            if not let_in:
+                yield Event(at, process, f"is refused by {self.path.name}: fence {fence} after {state.highest}")
+            elif lost < min(len(state.lost), LOST_MAX):
+                yield Event(at, process, f"LOST WRITE in {self.path.name}: {state.lost[-1].removeprefix(f'{who} ')}")
+            else:
+                what = f"{'writes' if written else 'reads'} {self.path.name} = {state.value!r:.80}"
+                yield Event(at, process, what + (f", holding fence {held}" if held else ""), routine=True)
 
     def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
         line = f"{self._me}.{next(self._numbers)}"
         who = who or f"{threading.current_thread().name} of {speaking.known_as()}"
-        os.write(self._file, json.dumps([line, who, fence, written]).encode() + b"\n")
+        said = [line, who, fence, written, fence or _fence_held(), time.monotonic()]
+        os.write(self._file, json.dumps(said).encode() + b"\n")
         self._catch_up()
         let_in, value = self._answers.pop(line)
         if not let_in:
@@ -141,13 +194,27 @@ class Resource:
     def _catch_up(self) -> None:
         """Reads what all have done since."""
         with self._reading:
-            came = b""
-            while part := os.pread(self._file, 1 << 20, self._upto + len(came)):
-                came += part
-            whole, end, _ = came.rpartition(b"\n")
-            self._upto += len(whole) + len(end)
-            for text in whole.splitlines():
-                line, who, fence, written = json.loads(text)
-                let_in = self._state.take(who, fence, written)
+            came = self._whole_lines(self._upto)
+            self._upto += len(came)
+            for text in came.splitlines():
+                line, *said = json.loads(text)
+                let_in = self._state.take(line, *said[:4])
                 if line.startswith(f"{self._me}."):
                     self._answers[line] = let_in, self._state.value if let_in else self._state.highest
+
+    def _whole_lines(self, start: int) -> bytes:
+        came = b""
+        while part := os.pread(self._file, 1 << 20, start + len(came)):
+            came += part
+        return came[: came.rfind(b"\n") + 1]
+
+
+def in_use() -> list[Resource]:
+    """Those that this process has, one for each file."""
+    return list({one.path: one for one in list(_alive.values())}.values())
+
+
+def _fence_held() -> int | None:
+    """Of the calling thread's latest hold, also of one that is lost: `lock.fence` would raise then."""
+    holds = [record.of(thread_token()) for record in list(outliving) if isinstance(record, Holds)]
+    return max((hold.fence for hold in holds if hold is not None), default=None)

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Histories written down by hand: `told` turns lines of a story into one."""
+"""Histories written down by hand: `told` turns lines of a story into one. And a shell for runs of pytest."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 
 import pytest
@@ -48,3 +49,11 @@ class Story:
 def tell() -> Callable[..., Story]:
     """`tell("Queue", 5)` begins a story of a queue."""
     return Story
+
+
+@pytest.fixture
+def outside(monkeypatch: pytest.MonkeyPatch, pytester: pytest.Pytester) -> None:
+    """As a user's shell: this run of pytest is none of theirs."""
+    for name in [name for name in os.environ if name.startswith(("PYTEST_", "DTHREADING_"))]:
+        monkeypatch.delenv(name)
+    pytester.makeini("[pytest]\naddopts = -p no:cacheprovider")

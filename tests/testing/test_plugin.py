@@ -13,34 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.testing import NotHere
-from dthreading.testing.machines import Network
 from dthreading.testing.plugin import isolation
 from tests.system.programs import until
+from tests.testing.runs import WAIT_S, need_machines, run
 
 pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.usefixtures("outside")
 
 ROOT = Path(__file__).resolve().parents[2]
-WAIT_S = 100.0
-
-
-@pytest.fixture(autouse=True)
-def _outside(monkeypatch: pytest.MonkeyPatch, pytester: pytest.Pytester) -> None:
-    """As a user's shell: this run of pytest is none of theirs."""
-    for name in [name for name in os.environ if name.startswith(("PYTEST_", "DTHREADING_"))]:
-        monkeypatch.delenv(name)
-    pytester.makeini("[pytest]\naddopts = -p no:cacheprovider -p no:randomly")
-
-
-def run(pytester: pytest.Pytester, text: str, *options: str, **outcomes: int) -> str:
-    """A run on a file with this text ends so; what it printed."""
-    pytester.makepyfile(
-        test_it="import os, threading, time\nimport pytest\nimport dthreading, dthreading.queue\n" + text
-    )
-    result = pytester.runpytest_subprocess(*options, timeout=WAIT_S)
-    result.assert_outcomes(**outcomes)
-    return result.stdout.str()
-
 
 APART = """
 orders = dthreading.Lock()
@@ -164,7 +144,9 @@ def test_each_test_is_by_itself(pytester: pytest.Pytester) -> None:
     assert "this test still has an item of Queue jobs without task_done(), since " in said
     assert "PytestUnhandledThreadExceptionWarning" not in said, "it would fail the next test where warnings are errors"
     assert re.search("SKIPPED .* these replicas share one machine", said)
-    assert re.search(r"Log of the replica r1 -+\n(.* replica 1: .*\n)*.* replica 1: stopping", said)
+    assert re.search(r"Log of the replica r1 -+\n(.* replica \d+: .*\n)*.* replica \d+: stopping", said)
+    assert re.search("What was done to the group -+\nstop r1, start r1\n", said)
+    assert "linked to replica" not in said
 
 
 def test_what_a_test_has_lost_is_not_what_it_has_started() -> None:
@@ -244,14 +226,6 @@ def test_workers_share_the_tests(pytester: pytest.Pytester, mode: str, passed: i
     assert f"with --dist={mode} one worker runs this test and would wait for the others for ever" in said
 
 
-def need_machines() -> None:
-    """Skips where this system has none."""
-    try:
-        Network().close()
-    except NotHere as reason:
-        pytest.skip(str(reason))
-
-
 def test_each_worker_has_a_machine(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """The example of the page."""
     need_machines()
@@ -261,12 +235,12 @@ def test_each_worker_has_a_machine(pytester: pytest.Pytester, monkeypatch: pytes
     run(pytester, example, "--dthreading=3", "--machines=2", passed=2)
 
 
-def test_where_there_are_no_machines_the_tests_are_skipped(
+def test_where_there_are_no_machines_the_tests_are_skipped_and_the_run_fails(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(pytester.path))  # has no nsenter
-    said = run(pytester, "def test_it():\n    raise RuntimeError", "-rs", "--machines=2", skipped=1)
-    assert "machines in namespaces need " in said
+    said = run(pytester, "def test_it():\n    raise RuntimeError", "--machines=2", status=1, skipped=1)
+    assert "dthreading: 1 skipped, since machines in namespaces need " in said
 
 
 STAYS = """

@@ -14,6 +14,7 @@ the links between them can be cut. Whatever was started ends with the process th
 from __future__ import annotations
 
 import contextlib
+import functools
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -109,8 +110,13 @@ class Group:
         self.replicas: list[Any] = []
         self._left: list[Site] = []
         """Where replicas were until others took their places."""
+        self._last_number = 0
         for _ in range(size):
             self._add()
+        self._usual = [[replica.site for replica in self.replicas]]
+        """Where a test finds the replicas: the last of these."""
+        self.deeds: list[str] = []
+        """What the present test has done to them."""
         self.terms.formed_with = self.address
 
     def __enter__(self) -> Self:
@@ -179,6 +185,8 @@ class Group:
 
     def find(self, replica: Any) -> Any:
         """The replica of that name; one that is given is it already."""
+        if replica is None:
+            raise ValueError("None is no replica. Nobody may lead for a moment: wait_until_ready() waits for a leader")
         if not isinstance(replica, str):
             return replica
         for known in self.replicas:
@@ -188,17 +196,37 @@ class Group:
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """One test has the replicas. They are whole when it comes, and again when it has gone, whatever it does."""
+        """One test has the replicas. They are as usual when it comes, and when it has gone, whatever it does."""
         del test  # there is no other one in this process
-        self.mend()
+        self.put_back()
         try:
             yield
         finally:
+            self.put_back()
+
+    def put_back(self) -> None:
+        """The usual members, all well and led by one. Where that cannot be had, a new group takes their places."""
+        try:
             self.mend()
+            self._regain_members()
+            self.until(self._is_whole)
+        except (RuntimeError, TimeoutError):
+            self._begin_anew()
+        self.deeds.clear()
+
+    def keep_members(self) -> None:
+        """The present members are the usual ones, until `drop_members`."""
+        self._usual.append([replica.site for replica in self.replicas])
+
+    def drop_members(self) -> None:
+        """Those before them are again."""
+        self._usual.pop()
 
     def mend(self) -> None:
-        """All links are well, all replicas run, and one leads."""
+        """All links and disks are well, all replicas run, and one leads."""
         self.heal()
+        for replica in self.replicas:
+            set_delay(replica.data, 0)
         if any(not replica.alive for replica in self.replicas):
             self.start()
         self.wait_until_ready()
@@ -207,7 +235,7 @@ class Group:
 
     def start(self, *replicas: Replica | str) -> None:
         """Start these, and wait until each is ready."""
-        chosen = self._chosen(replicas, alive=False)
+        chosen = self._chosen("start", replicas, alive=False)
         for replica in chosen:
             replica.start(wait=False)
         for replica in chosen:
@@ -215,11 +243,11 @@ class Group:
 
     def stop(self, *replicas: Replica | str) -> list[int]:
         """Ask these to end (SIGTERM), and wait: their exit codes."""
-        return self._end(signal.SIGTERM, replicas)
+        return self._end("stop", signal.SIGTERM, replicas)
 
     def kill(self, *replicas: Replica | str) -> None:
         """SIGKILL, at once to all of them: the power is gone."""
-        self._end(signal.SIGKILL, replicas)
+        self._end("kill", signal.SIGKILL, replicas)
 
     def restart(self, *replicas: Replica | str) -> None:
         """Stop those that run, and start all of these again."""
@@ -230,18 +258,19 @@ class Group:
 
     def pause(self, *replicas: Replica | str) -> None:
         """They stand still (SIGSTOP), and nobody is told."""
-        for replica in self._chosen(replicas, alive=True):
+        for replica in self._chosen("pause", replicas, alive=True):
             replica.signal(signal.SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
         """They go on."""
-        for replica in self._chosen(replicas, alive=True):
+        for replica in self._chosen("resume", replicas, alive=True):
             replica.signal(signal.SIGCONT)
 
     def grow(self, n: int = 1) -> list[Any]:
         """So many more, once they are members."""
         running = _addresses_of(self.replicas)
         added = [self._add(running) for _ in range(n)]
+        self._note("add", added)
         for replica in added:
             replica.start()  # one after the other, as members change
         return added
@@ -264,16 +293,22 @@ class Group:
         newcomer = self._replica(self._next_number(), site, _addresses_of(others))
         newcomer.options = ("--replace", former.address)
         self.replicas[self.replicas.index(former)] = newcomer
-        newcomer.start()
-        if leaves:
-            former.signal(signal.SIGCONT)
-            former.wait()
-            self._left.append(former.site)
+        self.deeds.append(f"replace {former.name} by {newcomer.name}")
+        try:
+            newcomer.start()
+            newcomer.options = ()  # another one may have that address when it is started again
+            if leaves:
+                former.signal(signal.SIGCONT)
+                former.wait()
+        finally:
+            if leaves:
+                self._retire(former)
         return newcomer
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
         """Each write of that replica takes so much longer from now on; 0: as long as it takes."""
         set_delay(self.find(replica).data, seconds)
+        self.deeds.append(f"slow the disk of {self.find(replica).name} by {seconds:g} s")
 
     # --- what happens to the links between them
 
@@ -289,9 +324,58 @@ class Group:
         """Each packet between any two takes so long, and up to `jitter` longer; that part of them is lost."""
         raise self._no_links()
 
+    def need_links(self) -> None:
+        """Raises NotHere, unless there are links to cut."""
+        raise self._no_links()
+
     def heal(self) -> None:
         """All links are as they were, and who stood still goes on. Who has ended stays so."""
-        self.resume()
+        self.deeds.append("heal")
+        for replica in self.replicas:
+            if replica.alive:
+                replica.signal(signal.SIGCONT)
+
+    # --- back to the usual members
+
+    def _regain_members(self) -> None:
+        usual = self._usual[-1]
+        for site in [site for site in usual if site in self._left]:
+            self._left.sort(key=lambda other: other is site)  # the last one is taken
+            self.replace(next(replica for replica in self.replicas if replica.site not in usual))
+        for extra in [replica for replica in self.replicas if replica.site not in usual]:
+            self.until(functools.partial(self._is_removed, extra))
+            self.replicas.remove(extra)
+            self._retire(extra)
+        self.replicas.sort(key=lambda replica: usual.index(replica.site))
+        self._left.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
+
+    def _is_removed(self, replica: Replica) -> bool:
+        answers = [answer for _, answer in self.ask("members.remove", replica.address)]
+        if refusals := [answer["say"] for answer in answers if answer.get("refused")]:
+            raise RuntimeError(refusals[0])
+        return any(answer.get("done") for answer in answers)
+
+    def _is_whole(self) -> bool:
+        views = [status for _, status in self.ask("status")]
+        members = {replica.address for replica in self.replicas}
+        agreed = all(view["leader"] == views[0]["leader"] and set(view["servers"]) == members for view in views)
+        return len(views) == len(members) and agreed and bool(views[0]["leader"])
+
+    def _begin_anew(self) -> None:
+        for replica in self.replicas:
+            self._retire(replica)
+        usual = self._usual[-1]
+        self._left = [site for site in self._left if site not in usual]
+        self.replicas[:] = [self._replica(self._next_number(), site, "") for site in usual]
+        self.terms.formed_with = self.address
+        self.start()
+        self.until(self._is_whole)
+
+    def _retire(self, replica: Replica) -> None:
+        if replica.alive:
+            replica.kill()
+        replica.forget()
+        self._left.append(replica.site)
 
     # --- inside
 
@@ -311,18 +395,24 @@ class Group:
         return replica
 
     def _next_number(self) -> int:
-        return max((replica.number for replica in self.replicas), default=0) + 1
+        """It names a data directory, so none is given twice."""
+        self._last_number = max([self._last_number, *(replica.number for replica in self.replicas)]) + 1
+        return self._last_number
 
     def _free_site(self) -> Site:
         return self._left.pop() if self._left else self._site(f"r{len(self.replicas) + 1}")
 
-    def _chosen(self, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
-        if replicas:
-            return [self.find(replica) for replica in replicas]
-        return [replica for replica in self.replicas if replica.alive is alive]
+    def _chosen(self, deed: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
+        chosen = [self.find(one) for one in replicas] or [one for one in self.replicas if one.alive is alive]
+        self._note(deed, chosen)
+        return chosen
 
-    def _end(self, number: int, replicas: Sequence[Replica | str]) -> list[int]:
-        chosen = self._chosen(replicas, alive=True)
+    def _note(self, deed: str, replicas: Sequence[Replica]) -> None:
+        if replicas:
+            self.deeds.append(" ".join([deed, *(replica.name for replica in replicas)]))
+
+    def _end(self, deed: str, number: int, replicas: Sequence[Replica | str]) -> list[int]:
+        chosen = self._chosen(deed, replicas, alive=True)
         for replica in chosen:
             replica.signal(number)
             replica.signal(signal.SIGCONT)

@@ -2,8 +2,8 @@
 """Processes and a folder that end with the process that made them, however that ends: also by SIGKILL.
 
 A second process, the keeper, makes the folder and leads the process group in which all others are started. Once its
-parent is gone, it kills that group and removes the folder. Run as a program, this file is the keeper; it needs the
-standard library alone.
+parent is gone, it kills that group and those that it was told of, and removes the folder. Run as a program, this file
+is the keeper; it needs the standard library alone.
 """
 
 from __future__ import annotations
@@ -53,9 +53,23 @@ class Keeper:
         """A process that ends with us. Ctrl-C at the terminal is not meant for it. Options as for `Popen`."""
         return subprocess.Popen(words, process_group=self.group, **options)
 
+    def start_apart(self, words: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """The same in a process group of its own, which may be signalled. `forget` it once that has ended."""
+        process = subprocess.Popen(words, process_group=0, **options)
+        self._tell(process.pid)
+        return process
+
+    def forget(self, process: subprocess.Popen[Any]) -> None:
+        """Its number may be given to a stranger now."""
+        self._tell(-process.pid)
+
     def close(self) -> None:
         """All that was started is killed, and the folder removed, by the time this returns."""
         self._end()
+
+    def _tell(self, number: int) -> None:
+        assert self._process.stdin is not None
+        os.write(self._process.stdin.fileno(), b"%d\n" % number)
 
 
 def _end(keeper: subprocess.Popen[bytes], owner: int) -> None:
@@ -75,9 +89,18 @@ def keep() -> None:
         signal.signal(number, signal.SIG_IGN)
     folder = tempfile.mkdtemp(prefix="dthreading-")
     os.write(1, os.fsencode(folder) + b"\n")
-    while os.getppid() == parent:
-        if select.select([0], [], [], LOOK_S)[0] and not os.read(0, 4096):
+    told = b""
+    while True:
+        if select.select([0], [], [], LOOK_S)[0]:
+            if not (came := os.read(0, 4096)):
+                break
+            told += came
+        elif os.getppid() != parent:
             break
+    last = {abs(number): number for number in map(int, told.split())}
+    for apart in [number for number in last.values() if number > 0]:
+        with contextlib.suppress(OSError):  # it has ended
+            os.killpg(apart, signal.SIGKILL)
     group = os.getpid()
     if os.fork():
         while True:  # it has to be there as long as its group is to be killed by its number, and is killed with it

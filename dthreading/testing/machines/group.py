@@ -53,7 +53,7 @@ class MachineGroup(Group):
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
-        """Another machine, for a client. It has the group's address and secret in its environment."""
+        """Another machine, for a client, whose programs need the group's `environment`."""
         return self.network.host(name)
 
     def close(self) -> None:
@@ -64,6 +64,9 @@ class MachineGroup(Group):
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
         """Machines of different sides do not reach each other. Who is on no side reaches all."""
         named = [[self._name(one) for one in side] for side in sides]
+        if sum(map(bool, named)) < 2:
+            raise ValueError("a partition with fewer than two sides cuts nothing")
+        self.deeds.append("partition " + " | ".join(" ".join(side) for side in named))
         self.network.mend()
         for side in named:
             others = [name for other in named if other is not side for name in other]
@@ -71,7 +74,11 @@ class MachineGroup(Group):
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
         """Nothing gets from `source` to `target`; the other way is open."""
-        self.network.tell(do="ways", sources=[self._name(source)], targets=[self._name(target)], cut=True)
+        one, other = self._name(source), self._name(target)
+        if one == other:
+            raise ValueError(f"there is no link from {one} to itself")
+        self.deeds.append(f"cut {one} to {other}")
+        self.network.tell(do="ways", sources=[one], targets=[other], cut=True)
 
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0
@@ -79,7 +86,11 @@ class MachineGroup(Group):
         """Each packet takes so long from machine to machine, and up to `jitter` longer; that part of them is lost, or
         overtakes others. `rate`: bytes a second of each link.
         """
+        self.deeds.append(f"delay by {seconds:g} s" + (f" and lose {loss:.0%}" if loss else ""))
         self.network.delay(seconds, jitter_s=jitter, lose=loss, overtake=reorder, rate=rate)
+
+    def need_links(self) -> None:
+        """These have some."""
 
     def heal(self) -> None:
         """All links are as they were, and who stood still goes on. Who has ended stays so."""

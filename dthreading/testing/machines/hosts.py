@@ -18,6 +18,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -33,6 +34,12 @@ __all__ = ["Host", "Network"]
 SWITCH: Final = Path(__file__).with_name("switch.py")
 TUN: Final = Path("/dev/net/tun")
 END_S: Final = 20.0
+
+LISTEN: Final = """
+import socket
+listener = socket.create_server(("", 0))
+socket.send_fds(socket.socket(fileno=0), [b"."], [listener.fileno()])
+"""
 
 
 def missing() -> str:
@@ -75,6 +82,13 @@ class Host:
         """A program, until it has ended. The options are those of `subprocess.run`."""
         options = {"timeout": 60, "check": True, "process_group": self.network.keeper.group, **options}
         return subprocess.run(self.command(*words), **options)  # noqa: PLW1510 - among the options
+
+    def listen(self) -> socket.socket:
+        """A socket for this process that listens here, at a free port."""
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            self.run(sys.executable, "-I", "-S", "-c", LISTEN, stdin=theirs)
+            return socket.socket(fileno=socket.recv_fds(ours, 1, 1)[1][0])
 
     def cut(self, *others: Host, arriving: bool = True, leaving: bool = True) -> None:
         """Nothing gets from here to those hosts (all, if none is named) or back, and nobody is told."""

@@ -9,6 +9,7 @@ to begin anew when the next test comes, in that one's namespace.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import socket
@@ -24,9 +25,15 @@ from dthreading.connection import runtime
 from dthreading.connection.client import Client
 from dthreading.errors import DThreadingError
 from dthreading.primitives import records
+from dthreading.primitives.holds import Holds
 from dthreading.primitives.proxy import Proxy, private
+from dthreading.primitives.signals import Event
+from dthreading.primitives.taking import Taken
 from dthreading.session import Target
+from dthreading.session.calls import CHANGE, RELEASE
 from dthreading.testing.groups import ask_each
+from dthreading.testing.plugin.imports import Imports
+from dthreading.testing.plugin.waiting import Waits
 from dthreading.wire.processes import find
 
 __all__ = ["Isolation"]
@@ -37,6 +44,11 @@ SETTLED_S: Final = 1.0
 OURS: Final = frozenset({"dthreading", "contextlib"})
 """The modules between a call and the line of the test that led to it."""
 
+KEPT: Final = frozenset({"lease", "patience", "on_lost"})
+"""The arguments of `configure` that mean the same in any group."""
+
+CERTIFICATES: Final = ("DTHREADING_TLS_CERT", "DTHREADING_TLS_KEY", "DTHREADING_TLS_CA")
+"""They are for the project's real group, and would be shown in place of the secret."""
 
 HELD: Final = frozenset({"Lock", "RLock", "Semaphore", "BoundedSemaphore"})
 """What has to be given back. Who has called a user's object holds nothing."""
@@ -50,42 +62,77 @@ class _Abandoned(SystemExit):
 
 
 class Isolation:
-    """The namespaces of the tests of this process.
+    """The namespaces of the tests of this process."""
 
-    Args:
-        environment: what says where the group is. The programs that tests start inherit it.
-
-    """
-
-    def __init__(self, environment: dict[str, str]) -> None:
+    def __init__(self) -> None:
         self.namespace = ""
-        self._environment = environment
+        self.calls = 0
+        """How often this process has asked the group for something in the present namespace."""
+        self.waits = Waits()
+        self._environment: dict[str, str] = {}
+        self._outside = _variables()
+        self._kept: tuple[dict[str, str], dict[str, Any]] = {}, {}
+        """The project's own settings: in the environment, and by `configure`."""
+        self._imports = Imports()
+        self._importing = True
+        self._furnished: set[str] = set()
+        """The namespaces in which that was done again."""
         self._used: dict[int, weakref.ref[Proxy]] = {}
-        self._lines: dict[str, str] = {}
-        """Where each object was last asked for, as KIND NAME."""
+        self._lines: dict[str, tuple[str, Target]] = {}
+        """Where each object was last asked for, and by what target, as KIND NAME."""
         self._redelivering: set[str] = set()
         """The queues whose items come back, unless somebody says task_done()."""
         self._told: set[tuple[int, str, str]] = set()
         """What was left by tests before, and is no fault of this one."""
+        self._blamed: set[tuple[int, str, str]] = set()
+        """What the last test has left."""
         self._left_clients: weakref.WeakSet[Client] = weakref.WeakSet()
         self._replaced = Proxy._proxy_settle, Client.call
         self._excepthook: Any = None
         self._watch()
 
-    @property
-    def is_used(self) -> bool:
-        """Whether this process has asked the group for anything in the present namespace."""
-        return config.is_bound()
+    def belong_to(self, environment: dict[str, str]) -> None:
+        """That says where the group is. The programs that tests start inherit it."""
+        self._environment = environment
+        self.keep_settings()
+
+    def keep_settings(self) -> None:
+        """What the project has set by now holds for all its tests, unless it is about which group they have."""
+        self._kept = _variables(), {name: value for name, value in config._given.items() if name in KEPT}
+
+    def end_imports(self) -> bool:
+        """The modules of the tests are imported. Whether each test can have to itself what that has left."""
+        self._importing = False
+        self._excepthook, threading.excepthook = threading.excepthook, self._thread_failed  # pytest has set its own
+        self.keep_settings()
+        if self._lines:
+            self.excuse()
+        return self._imports.can_repeat and not self._told
 
     def enter(self, namespace: str) -> None:
         """From here on all that is used lives there. What this process still has elsewhere is given back."""
         if namespace == self.namespace:
             return
-        if self._excepthook is None:  # pytest has set its own by now
-            self._excepthook, threading.excepthook = threading.excepthook, self._thread_failed
         self.leave()
         self.namespace = namespace
+        variables, given = self._kept
+        for name, value in {config.NAMING_VARIABLE: "auto", **variables}.items():
+            os.environ.setdefault(name, value)
+        for name in CERTIFICATES:
+            os.environ.pop(name, None)
         os.environ.update(self._environment, DTHREADING_NAMESPACE=namespace)
+        if given:
+            config.configure(**given)
+        if not namespace:
+            self._furnished.clear()
+        elif namespace not in self._furnished:
+            self._furnished.add(namespace)
+            importing, self._importing = self._importing, False
+            self._imports.repeat()
+            self._importing = importing
+            if self._lines:
+                self.excuse()
+        self.calls = 0
 
     def settle(self, proxy: Proxy, namespace: str) -> None:
         """That one lives elsewhere, for as long as this test goes on."""
@@ -98,12 +145,8 @@ class Isolation:
 
     def leave(self) -> None:
         """Give back all that this process has in a group, and forget the group."""
-        former = runtime._clients.pop(runtime._CLIENT, None)
-        if former is not None:
-            self._left_clients.add(former)
-            former.close()
+        self._end_session()
         config.unbind()
-        records.forget_all()
         for reference in [*self._used.values(), *private.values()]:  # a lock that came from home has another's place
             proxy = reference()
             if proxy is not None and getattr(proxy, "_proxy_settled", False) and proxy._proxy_target.create:
@@ -115,13 +158,22 @@ class Isolation:
         self._lines.clear()
         self._redelivering.clear()
         self._told.clear()
+        self.calls = 0
 
     def end(self) -> None:
         """Nothing is watched any more."""
         self.leave()
         Proxy._proxy_settle, Client.call = self._replaced  # type: ignore[method-assign]
-        for name in ("DTHREADING_NAMESPACE", *self._environment):
-            os.environ.pop(name, None)
+        for name in _variables():
+            del os.environ[name]
+        os.environ.update(self._outside)
+
+    def _end_session(self) -> None:
+        former = runtime._clients.pop(runtime._CLIENT, None)
+        if former is not None:
+            self._left_clients.add(former)
+            former.close()
+        records.forget_all()
 
     def _thread_failed(self, failure: Any) -> None:
         if not issubclass(failure.exc_type, _Abandoned):
@@ -138,7 +190,25 @@ class Isolation:
         while (left := self._left()) and time.monotonic() < deadline:
             time.sleep(0.02)
         self._told.update(left)
+        self._blamed = set(left)
         return list(left.values())
+
+    def give_back(self) -> None:
+        """The next test has the same namespace, and shall not wait for those leftovers. What fixtures have stays."""
+        client = runtime.client()
+        own = {left for left in self._blamed if left[0] == client.session}
+        settings = config.current()
+        for session in {session for session, _, _ in self._blamed - own}:
+            ask_each(settings, settings.servers, "end", (session, "the end of a test"), SETTLED_S)
+        held = {left for left in own if left[1] == "holds" and left[2].partition(" ")[0] in HELD}
+        for _, _, thing in held:
+            if thing in self._lines:
+                with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
+                    _release(client, self._lines[thing][1])
+        self._told -= held
+        if own - held and all(left in own for left in self._told if left[0] == client.session):
+            self._end_session()  # nothing else ends a wait, or sends an item back
+            Event(name="the next test").is_set()  # unnamed objects are put back where a namespace has no session
 
     def excuse(self) -> None:
         """What is held or waited for now is meant to be."""
@@ -171,7 +241,7 @@ class Isolation:
                             continue
                         does = f"has an item of {thing} without task_done()"
                     who = "this test" if is_own else f"{row['label']}, which it has started,"
-                    line = self._lines.get(thing) if is_own else None
+                    line = self._lines[thing][0] if is_own and thing in self._lines else ""
                     left[row["session"], what, thing] = f"{who} still {does}" + (f", since {line}" if line else "")
         return left
 
@@ -189,19 +259,55 @@ class Isolation:
         def called(
             client: Client, target: Target, operation: str, arguments: Any, manner: Any, *more: Any, **by: Any
         ) -> Any:
+            self.calls += 1
+            thing = f"{target.kind} {target.name}"
             if manner.parks or manner.hands_out:
-                thing = f"{target.kind} {target.name}"
-                self._lines[thing] = _line(sys._getframe(1))
+                self._lines[thing] = _line(sys._getframe(1)), target
                 if target.kind in QUEUES and any(target.arguments[1:]):
                     self._redelivering.add(thing)
+            is_main = threading.current_thread() is threading.main_thread()
             try:
-                return call(client, target, operation, arguments, manner, *more, **by)
+                if is_main and manner.parks:
+                    self.waits.begin(thing, more[0] if more else by.get("timeout"))
+                answer = call(client, target, operation, arguments, manner, *more, **by)
             except DThreadingError:
-                if client in self._left_clients and threading.current_thread() is not threading.main_thread():
+                if client in self._left_clients and not is_main:
                     raise _Abandoned from None
                 raise
+            finally:
+                if is_main and manner.parks:
+                    self.waits.present = None
+            if self._importing:
+                proxy = next((one for ref in list(self._used.values()) if _is_of(one := ref(), target)), None)
+                self._imports.note(proxy, operation, arguments, manner)
+            return answer
 
         Proxy._proxy_settle, Client.call = settled, called  # type: ignore[method-assign, assignment]
+
+
+def _variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith("DTHREADING_")}
+
+
+def _is_of(proxy: Proxy | None, target: Target) -> bool:
+    return proxy is not None and proxy._proxy_target is target
+
+
+def _release(client: Client, target: Target) -> None:
+    """All that this process holds of a lock or semaphore, whichever thread took it, and whether a proxy is left."""
+    again = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
+    if target.kind.endswith("Semaphore"):
+        taken = records.record_of(Taken, target)
+        client.call(again, "release", (max(1, taken._counts.get(client.session, 0)),), CHANGE)
+        taken.forget_all()
+        return
+    holds = records.record_of(Holds, target)
+    for thread, hold in list(holds._by_thread.items()):
+        holds.forget(hold)
+        if hold.session == client.session and target.kind == "RLock":
+            client.call(again, "release_save", (thread, hold.fence), RELEASE)
+        elif hold.session == client.session:
+            client.call(again, "release", (hold.fence,), RELEASE)
 
 
 def _line(frame: FrameType | None) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group in the hands of other processes of the same test run: the workers of pytest-xdist.
+"""A group in the hands of other processes of the same test run: the workers of pytest-xdist, and forked tests.
 
 `Door` is beside the group, in the process that has started it. `RemoteGroup` has the methods of `Group` anywhere else
 on this host, also in its network namespaces. Orders and answers are lines of JSON on a Unix socket.
@@ -20,14 +20,18 @@ from typing import Any, Final
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group, until
 from dthreading.testing.groups.replicas import Replica
+from dthreading.testing.plugin.parties import Parties
+from dthreading.testing.relay import carry
 
 __all__ = ["Door", "RemoteGroup", "RemoteReplica"]
 
 ORDERS: Final = frozenset({
     "start", "stop", "kill", "restart", "pause", "resume", "grow", "replace", "partition", "cut", "delay", "heal",
-    "leader", "slow_disk",
+    "leader", "slow_disk", "need_links", "keep_members", "drop_members",
 })  # fmt: skip
 """The methods of a group that may be asked for."""
+
+OF_PARTIES: Final = frozenset({"come", "leave", "gather", "gone"})
 
 ERRORS: Final = {kind.__name__: kind for kind in (NotHere, TimeoutError, ValueError, AssertionError, TypeError)}
 """What comes out of the other end as it is."""
@@ -41,6 +45,9 @@ class Door:
 
     def __init__(self, group: Group) -> None:
         self.path = group.directory / "door"
+        self.parties = Parties()
+        self.passage = 0
+        """A port of this host's loopback, which workers on other machines reach through this door."""
         self._group = group
         self._turn = threading.Condition()
         self._test = ""
@@ -53,7 +60,7 @@ class Door:
             def handle(self) -> None:
                 with contextlib.suppress(OSError):  # it has gone
                     for line in self.rfile:
-                        door.obey(line, self.rfile, self.wfile)
+                        door.obey(line, self)
 
         self._server = socketserver.ThreadingUnixStreamServer(str(self.path), Visit)
         self._server.daemon_threads = True
@@ -65,18 +72,23 @@ class Door:
         self._server.shutdown()
         self._server.server_close()
 
-    def obey(self, line: bytes, visitor: Any, answers: Any) -> None:
+    def obey(self, line: bytes, visit: socketserver.StreamRequestHandler) -> None:
         """Does what one process asks for."""
 
         def answer(value: Any) -> None:
-            answers.write(json.dumps(value, default=_named).encode() + b"\n")
+            visit.wfile.write(json.dumps(value, default=_named).encode() + b"\n")
 
         try:
             order, arguments, named, worker = json.loads(line, object_hook=self._read)
             if order == "take":
-                with self._in_hand(*arguments):
+                with self.in_hand(*arguments):
                     answer(None)
-                    visitor.read()  # until it has left
+                    visit.rfile.readline()  # until it is done, or has died
+                answer(None)
+            elif order == "pass":
+                with socket.create_connection(("127.0.0.1", self.passage)) as beyond:
+                    answer(None)
+                    carry(visit.connection, beyond)
             else:
                 answer(
                     self._end(order, arguments, worker)
@@ -90,10 +102,14 @@ class Door:
         match order:
             case "replicas":
                 return [[replica.name, replica.address] for replica in self._group.replicas]
+            case "deeds":
+                return self._group.deeds
             case "alive":
                 return self._group.find(*arguments).alive
             case "log":
                 return self._group.find(*arguments).log()
+        if order in OF_PARTIES:
+            return getattr(self.parties, order)(*arguments)
         if order not in ORDERS:
             raise ValueError(f"a group cannot {order!r}")
         return getattr(self._group, order)(*arguments, **named)
@@ -116,11 +132,12 @@ class Door:
         return self._group.find(said["replica"]) if "replica" in said else said
 
     @contextlib.contextmanager
-    def _in_hand(self, test: str) -> Iterator[None]:
+    def in_hand(self, test: str) -> Iterator[None]:
+        """As `Group.in_hand`, when no other test has it."""
         with self._turn:
             self._turn.wait_for(lambda: not self._inside or self._test == test)
             if not self._inside:
-                self._group.mend()
+                self._group.put_back()
                 self._ended.clear()
             self._test = test
             self._inside += 1
@@ -129,9 +146,9 @@ class Door:
         finally:
             with self._turn:
                 self._inside -= 1
+                self._turn.notify_all()  # they come once it is put back, also in vain
                 if not self._inside:
-                    self._group.mend()
-                self._turn.notify_all()
+                    self._group.put_back()
 
 
 def _named(replica: Replica | RemoteReplica) -> dict[str, str]:
@@ -161,12 +178,11 @@ class RemoteReplica:
 
 
 class RemoteGroup:
-    """See above. Each thread has a connection of its own, so that none waits for what another has asked for."""
+    """See above. Each order has a connection to itself, so that no thread waits for what another has asked for."""
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self._own = threading.local()
-        self._streams: list[Any] = []
+        self._idle: list[Any] = []
         self._known: dict[str, RemoteReplica] = {}
 
     def __getattr__(self, order: str) -> Any:
@@ -186,6 +202,11 @@ class RemoteGroup:
         """For clients, as DTHREADING_SERVERS takes it."""
         return ",".join(replica.address for replica in self.replicas)
 
+    @property
+    def deeds(self) -> list[str]:
+        """What the test that has it in hand has done to it."""
+        return list(self.tell("deeds"))
+
     def wait_until_ready(self) -> RemoteReplica:
         """Until a majority has a leader, which this returns."""
         leader: RemoteReplica = until(lambda: self.tell("leader"), self.replicas)
@@ -196,19 +217,40 @@ class RemoteGroup:
         """No other test has the replicas in hand meanwhile."""
         with self._connect() as stream:
             self._say(stream, "take", test)
-            yield
+            try:
+                yield
+            finally:
+                self._say(stream, "done")  # answered when the group is as usual again
+
+    def passage(self) -> socket.socket:
+        """A connection to the door's `passage`."""
+        connection = socket.socket(socket.AF_UNIX)
+        try:
+            connection.connect(self._path)
+            with connection.makefile("rwb", buffering=0) as stream:
+                self._say(stream, "pass")
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
     def tell(self, order: str, *arguments: Any, **named: Any) -> Any:
         """Give an order to the process that has the group; its answer."""
-        stream = getattr(self._own, "stream", None)
-        if stream is None:
-            stream = self._own.stream = self._connect()
-            self._streams.append(stream)
-        return self._say(stream, order, *arguments, **named)
+        try:
+            stream = self._idle.pop()
+        except IndexError:
+            stream = self._connect()
+        try:
+            answer = self._say(stream, order, *arguments, **named)
+        except BaseException:  # after a timeout or Ctrl-C its answer may still come, and would be the next one's
+            stream.close()
+            raise
+        self._idle.append(stream)
+        return answer
 
     def close(self) -> None:
         """Leave."""
-        for stream in self._streams:
+        for stream in self._idle:
             stream.close()
 
     def _connect(self) -> Any:

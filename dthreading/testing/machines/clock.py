@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A machine's own time of day. Namespaces have no such thing, so `clock.c` is compiled and preloaded."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import struct
+import subprocess
+import sys
+from pathlib import Path
+
+from dthreading.testing import NotHere
+
+__all__ = ["Clock"]
+
+
+class Clock:
+    """That of the programs which have its `environment`.
+
+    Raises:
+        NotHere: this system cannot do it.
+
+    """
+
+    def __init__(self, file: Path) -> None:
+        library = file.with_name("clock.so")
+        if sys.platform != "linux" or not shutil.which("cc"):
+            raise NotHere("clocks that move need Linux and a C compiler (cc)")
+        if not library.exists():
+            words = ["cc", "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_suffix(".c")), "-ldl"]
+            done = subprocess.run(words, capture_output=True, text=True, check=False)
+            if done.returncode:
+                raise NotHere(f"clocks that move need a C compiler that works: {done.stderr.strip()}")
+        file.write_bytes(bytes(8))
+        preloaded = f"{library} {os.environ.get('LD_PRELOAD', '')}".strip()
+        self.environment = {"LD_PRELOAD": preloaded, "MACHINE_CLOCK_FILE": str(file)}
+        self._file = file
+        self._ahead_ns = 0
+
+    def move(self, seconds: float) -> None:
+        """It jumps by so much, forward or back."""
+        self._ahead_ns += round(seconds * 1e9)
+        with self._file.open("r+b") as file:  # in place: the programs have mapped it
+            file.write(struct.pack("q", self._ahead_ns))

@@ -1,0 +1,217 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One machine that a test commands: programs run on it, files go to and fro, and faults strike it."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shlex
+import shutil
+import signal
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+from dthreading.testing import NotHere
+from dthreading.testing.machines import calling
+from dthreading.testing.machines.clock import Clock
+from dthreading.testing.machines.hosts import Host
+from dthreading.testing.machines.programs import Program, Scene
+
+__all__ = ["Machine"]
+
+T = TypeVar("T")
+
+
+class Machine:
+    """Made by `Machines`.
+
+    Args:
+        scene: what it shares with the others.
+        name: also its host name.
+        host: its place in the network, or why it has none.
+        environment: of its programs.
+
+    """
+
+    def __init__(self, scene: Scene, name: str, host: Host | NotHere, environment: dict[str, str]) -> None:
+        self.name = name
+        self.environment = environment
+        self.folder = scene.keeper.folder / "machines" / name
+        """Where its programs run."""
+        self.folder.mkdir(parents=True)
+        self.programs: list[Program] = []
+        """Those that were started to run on."""
+        self.commands: list[Program] = []
+        """Those that the test has waited for at once."""
+        self.clock: Clock | None = None
+        self._scene = scene
+        self._host = host
+        self._calls = itertools.count(1)
+
+    def __repr__(self) -> str:
+        return f"<Machine {self.name} at {self.address}>"
+
+    @property
+    def address(self) -> str:
+        """Where other machines find it."""
+        return self._host.address if isinstance(self._host, Host) else "127.0.0.1"
+
+    @property
+    def host(self) -> Host:
+        """Its place in the network.
+
+        Raises:
+            NotHere: this system has no network for machines.
+
+        """
+        if isinstance(self._host, NotHere):
+            raise NotHere(str(self._host))
+        return self._host
+
+    # --- programs
+
+    def start(self, *command: Any, env: Mapping[str, str] | None = None) -> Program:
+        """A program that runs on while the test does.
+
+        Args:
+            command: its words, where "python" is the test's interpreter; or a function and its arguments.
+            env: variables that it has besides.
+
+        """
+        return self._start(self.programs, *self._words(command), env)
+
+    def run(self, *command: Any, env: Mapping[str, str] | None = None, input: str = "", check: bool = True) -> Program:
+        """The same, and waits until it has ended.
+
+        Raises:
+            subprocess.CalledProcessError: its status is not 0, and `check` is left on.
+
+        """
+        program = self._start(self.commands, *self._words(command), env)
+        threading.Thread(target=program.write, args=(input.encode(),), kwargs={"last": True}, daemon=True).start()
+        if check:
+            program.check()
+        program.wait()
+        return program
+
+    def call(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
+        """Calls a function in a new process here; returns what it returns, and raises what it raises."""
+        file = self._call_file()
+        words = calling.prepare(file, function, arguments, named)
+        program = self._start(self.commands, words, _as_call(function), None)
+        program.wait()
+        value, error = calling.outcome(file)
+        if error is not None:
+            error.add_note(f"on {self.name}:\n{program.stderr.rstrip()}")
+            raise error
+        program.check()
+        return value  # type: ignore[no-any-return]
+
+    # --- files
+
+    def put(self, source: str | os.PathLike[str], target: str = "") -> Path:
+        """Copies a file or folder into the machine's folder, by default under its own name: where it is then."""
+        return _copy(Path(source), self.folder / (target or Path(source).name))
+
+    def get(self, source: str, target: str | os.PathLike[str]) -> Path:
+        """Copies one from there, where nothing outlasts the test: where it is then."""
+        return _copy(self.folder / source, Path(target) / Path(source).name if Path(target).is_dir() else Path(target))
+
+    # --- faults
+
+    def kill(self) -> None:
+        """All its programs are killed. Its files stay, and others may be started."""
+        running = self._running()
+        for program in running:  # so that none sees another one die
+            program.signal(signal.SIGSTOP)
+        for program in running:
+            program.kill()
+
+    def pause(self) -> None:
+        """All its programs stand still."""
+        for program in self._running():
+            program.pause()
+
+    def resume(self) -> None:
+        """They go on."""
+        for program in self._running():
+            program.resume()
+
+    def cut(self, *others: Machine | str) -> None:
+        """Nothing gets from here to those machines or back, and nobody is told. "group" stands for the replicas, and
+        none for everybody.
+        """
+        self.host.cut(*self._hosts(others))
+        self._scene.note(self.name, f"is cut off from {_names(others)}")
+
+    def mend(self, *others: Machine | str) -> None:
+        """Undoes `cut`."""
+        self.host.mend(*self._hosts(others))
+        self._scene.note(self.name, f"reaches {_names(others)} again")
+
+    def move_clock(self, seconds: float) -> None:
+        """Its time of day jumps by so much, forward or back. Monotonic clocks stay, and so leases do."""
+        if self.clock is None:
+            raise ValueError(f"{self.name} has no clock of its own: ask for machines({self.name!r}, clocks=True)")
+        self.clock.move(seconds)
+        self._scene.note(self.name, f"has its clock moved by {seconds:+g} s")
+
+    # --- inside
+
+    def _words(self, command: tuple[Any, ...]) -> tuple[list[str], str]:
+        """What is executed, and what people are told."""
+        if not command:
+            raise TypeError("which program? Give its words, or a function")
+        if callable(command[0]):
+            return calling.prepare(self._call_file(), command[0], command[1:], {}), _as_call(command[0])
+        words = [str(word) for word in command]
+        told = shlex.join(words).replace("\n", " ")
+        if words[0] == "python":
+            words[0] = sys.executable
+            if words[1:] and words[1].endswith(".py") and not (self.folder / words[1]).exists():
+                words[1] = str(Path(words[1]).absolute())  # a script of the project
+        return words, told if len(told) <= 100 else f"{told[:97]}..."
+
+    def _start(self, among: list[Program], words: list[str], told: str, env: Mapping[str, str] | None) -> Program:
+        number = len(self.programs) + len(self.commands) + 1
+        environment = {**self.environment, **(self.clock.environment if self.clock else {}), **(env or {})}
+        words = self._host.command(*words) if isinstance(self._host, Host) else words
+        name = self.name if number == 1 else f"{self.name}.{number}"
+        among.append(Program(self._scene, name, told, words, cwd=self.folder, env=environment))
+        return among[-1]
+
+    def _call_file(self) -> Path:
+        return self._scene.keeper.folder / f"{self.name}-{next(self._calls)}.call"
+
+    def _running(self) -> list[Program]:
+        if running := [program for program in (*self.programs, *self.commands) if program.running]:
+            return running
+        raise ProcessLookupError(f"nothing runs on {self.name}, so nothing was struck")
+
+    def _hosts(self, others: tuple[Machine | str, ...]) -> list[Host]:
+        hosts = {host.name: host for host in self.host.network.hosts if host is not self.host}
+        names = [other if isinstance(other, str) else other.name for other in others]
+        if unknown := [name for name in names if name not in hosts]:
+            raise ValueError(f"there is no other machine {unknown[0]!r}: there are {', '.join(hosts)}")
+        return [hosts[name] for name in names]
+
+
+def _as_call(function: object) -> str:
+    return f"{getattr(function, '__name__', 'a function')}()"
+
+
+def _names(others: tuple[Machine | str, ...]) -> str:
+    names = [other if isinstance(other, str) else other.name for other in others]
+    return ", ".join("the group" if name == "group" else name for name in names) or "everybody"
+
+
+def _copy(source: Path, target: Path) -> Path:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if source.is_dir():
+        shutil.copytree(source, target, dirs_exist_ok=True)
+    else:
+        shutil.copy(source, target)
+    return target

@@ -1,0 +1,240 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The machines that one test commands, their way to its group, and the story of what happened on them.
+
+    with Group(3) as group, Machines(group.environment()) as machines:
+        web1, web2 = machines("web1", "web2")
+        server = web1.start("python", "-m", "shop")
+
+Each is a host of a `Network`. The group is outside of that, so one more host, "group", passes connections on to its
+replicas. Where the system allows no network, machines share this host's: all works but what is about links.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import re
+import socket
+import sys
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final, Self, overload
+
+from dthreading import config
+from dthreading.testing import NotHere, resource
+from dthreading.testing.groups import ask_each
+from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.machines.clock import Clock
+from dthreading.testing.machines.hosts import Host, Network
+from dthreading.testing.machines.machine import Machine
+from dthreading.testing.machines.programs import Program, Scene
+from dthreading.testing.machines.strikes import ProgramNemesis
+from dthreading.testing.relay import Relay
+from dthreading.testing.story import tell
+
+__all__ = ["Machines"]
+
+TIMEOUT_S: Final = 60.0
+"""For whatever a test waits for: long enough for a busy host."""
+
+LEASE_S: Final = 3.0
+"""Of the programs, unless DTHREADING_LEASE says otherwise: a test waits for its end again and again."""
+
+ANSWER_S: Final = 1.0
+"""For the answer of one replica, which may be paused."""
+
+GATEWAYS: Final = ("group", "outside")
+"""The hosts that stand for the replicas, and for servers beside the test."""
+
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
+
+
+class Machines:
+    """See above. A context manager that leaves nothing.
+
+    Args:
+        group: the variables that lead a program to its group, as `Group.environment` gives them; None: there is none.
+        seed: of each nemesis that is given none.
+
+    """
+
+    def __init__(self, group: Mapping[str, str] | None = None, *, seed: int | None = None) -> None:
+        self._began = time.monotonic()
+        self._group = dict(group or {})
+        self._seed = seed
+        self._machines: dict[str, Machine] = {}
+        self._gateways: dict[str, Host] = {}
+        self._ending = contextlib.ExitStack()
+        self._network = self._connect()
+        keeper = self._network.keeper if isinstance(self._network, Network) else self._ending.enter_context(Keeper())
+        self._scene = Scene(keeper, TIMEOUT_S)
+        self._servers = tuple(filter(None, self._group.get("DTHREADING_SERVERS", "").split(",")))
+        if self._servers:
+            self._group["DTHREADING_SERVERS"] = ",".join(self._lead_to(server, "group") for server in self._servers)
+
+    def __repr__(self) -> str:
+        return f"<Machines {', '.join(self._machines)}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @overload
+    def __call__(self, name: str, /, *, clocks: bool = False) -> Machine: ...
+    @overload
+    def __call__(self, name: str, other: str, /, *more: str, clocks: bool = False) -> tuple[Machine, ...]: ...
+    def __call__(self, *names: str, clocks: bool = False) -> Machine | tuple[Machine, ...]:
+        """The machine of that name, or those of several; new ones are made. With `clocks` each has its own."""
+        found = tuple(self._machine(name) for name in names)
+        for machine in found:
+            if clocks and machine.clock is None:
+                machine.clock = Clock(self._scene.keeper.folder / f"{machine.name}.clock")
+        return found[0] if len(found) == 1 else found
+
+    @property
+    def timeout(self) -> float:
+        """Seconds, for each thing that the test waits for. It may be set."""
+        return self._scene.timeout
+
+    @timeout.setter
+    def timeout(self, seconds: float) -> None:
+        self._scene.timeout = seconds
+
+    @property
+    def network(self) -> Network:
+        """The links between them all.
+
+        Raises:
+            NotHere: this system has none.
+
+        """
+        if isinstance(self._network, NotHere):
+            raise NotHere(str(self._network))
+        return self._network
+
+    def expose(self, server: str) -> str:
+        """Lets the machines reach a server that the test reaches at HOST:PORT, its database for one: where they do."""
+        return self._lead_to(server, "outside")
+
+    def nemesis(self, *kinds: str, on: Iterable[Machine | Program | str] = (), **how: Any) -> ProgramNemesis:
+        """Strikes the programs that were started, or those `on` some machines, while its context lasts.
+
+        Args:
+            kinds: "pause", "kill", "cut", "clock".
+            on: machines, their names, or programs.
+            how: `every`, `lasts` and `seed`, as for `Nemesis`.
+
+        """
+        chosen = [self._known(one) if isinstance(one, str) else one for one in ([on] if _is_one(on) else on)]
+
+        def victims() -> list[tuple[Machine, Program]]:
+            return [
+                (machine, program)
+                for machine in list(self._machines.values())
+                for program in machine.programs
+                if not chosen or machine in chosen or program in chosen
+            ]
+
+        if "cut" in kinds:
+            _ = self.network
+        return ProgramNemesis(self._scene, victims, self._sessions, *kinds, **{"seed": self._seed, **how})
+
+    def check(self) -> None:
+        """Raises AssertionError if a program has failed by itself, and the test has not looked at its status."""
+        if failures := [program.failure for program in self._programs() if program.failure]:
+            raise AssertionError("\n".join(failures))
+
+    def story(self) -> str:
+        """In order: what was done to the programs, what they printed, and what they did to a `Resource`."""
+        names = {f"process {pid}": program.name for program in self._programs() for pid in program.pids}
+        named = functools.partial(re.sub, r"(?:MainThread of )?(process \d+)", lambda it: names.get(it[1], it[0]))
+        events = [*self._scene.events, *(event for program in self._programs() for event in program.events())]
+        for one in resource.in_use():
+            events += [
+                event._replace(who=named(event.who), what=named(event.what))
+                for event in one.events()
+                if event.at >= self._began
+            ]
+        shared = f"all machines share this host's network: {self._network}\n"
+        return (shared if events and isinstance(self._network, NotHere) else "") + tell(events, self._began)
+
+    def close(self) -> None:
+        """All programs are killed, and the machines are gone with their files."""
+        with self._ending:
+            for program in self._programs():
+                program.close()
+
+    # --- inside
+
+    def _connect(self) -> Network | NotHere:
+        if self._group and importlib.util.find_spec("cryptography") is None:
+            return NotHere("links between machines are encrypted, which needs: pip install 'dthreading[server]'")
+        try:
+            network = self._ending.enter_context(Network())
+            if self._group:
+                self._gateways["group"] = network.host("group", "10.77.255.1")
+        except NotHere as reason:
+            return reason
+        return network
+
+    def _machine(self, name: str) -> Machine:
+        if not NAME.fullmatch(name) or name in GATEWAYS:
+            raise ValueError(f"{name!r} is no name for a machine: give a host name, but not {' or '.join(GATEWAYS)}")
+        if name not in self._machines:
+            host = self._network.host(name) if isinstance(self._network, Network) else self._network
+            self._machines[name] = Machine(self._scene, name, host, self._environment())
+        return self._machines[name]
+
+    def _known(self, name: str) -> Machine:
+        if name not in self._machines:
+            raise ValueError(f"there is no machine {name!r}: there are {', '.join(self._machines) or 'none'}")
+        return self._machines[name]
+
+    def _environment(self) -> dict[str, str]:
+        """The test's, in which `import` finds what the test finds."""
+        installed = (sys.prefix, sys.base_prefix)
+        own = [os.path.abspath(path) for path in (*sys.path, "") if not _is_below(path, installed)]  # noqa: PTH100
+        return {
+            **({"DTHREADING_LEASE": f"{LEASE_S:g}"} if self._group else {}),
+            **os.environ,
+            **self._group,
+            "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]),
+            "PYTHONPATH": os.pathsep.join(dict.fromkeys(own)),
+            "PYTHONUNBUFFERED": "1",
+        }
+
+    def _lead_to(self, server: str, gateway: str) -> str:
+        host, _, port = server.rpartition(":")
+        if not host or not port.isdecimal():
+            raise ValueError(f"{server!r} is not HOST:PORT")
+        if isinstance(self._network, NotHere):
+            return server
+        if gateway not in self._gateways:
+            self._gateways[gateway] = self._network.host(gateway, "10.77.255.2")
+        connect = functools.partial(socket.create_connection, (host.strip("[]"), int(port)))
+        relay = Relay(self._gateways[gateway].listen(), connect)
+        self._ending.callback(relay.close)
+        return f"{self._gateways[gateway].address}:{relay.port}"
+
+    def _programs(self) -> list[Program]:
+        return [one for machine in self._machines.values() for one in (*machine.programs, *machine.commands)]
+
+    def _sessions(self) -> list[dict[str, Any]]:
+        """Those that the group knows; none while no replica answers."""
+        settings = config.Settings(servers=self._servers, secret=self._group.get("DTHREADING_SECRET_FILE"))
+        answers = (ask_each(settings, [server], "sessions", (), ANSWER_S)[0] for server in self._servers)
+        return next((list(rows) for rows in answers if rows is not None), [])
+
+
+def _is_one(on: object) -> bool:
+    return isinstance(on, str | Machine | Program)
+
+
+def _is_below(path: str, folders: tuple[str, ...]) -> bool:
+    """Whether the interpreter finds that by itself. In PYTHONPATH it would come before the standard library."""
+    return any(Path(path).is_relative_to(Path(folder) / "lib") for folder in folders) or path.endswith("-packages")

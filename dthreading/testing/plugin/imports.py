@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What modules did to shared objects when pytest imported them. It is done again in each test's namespace."""
+
+# ruff: noqa: SLF001 - this is about the insides of proxies
+
+from __future__ import annotations
+
+import threading
+from typing import Any, Final
+
+from dthreading.primitives.proxy import Proxy
+from dthreading.session import Manner
+from dthreading.session.calls import READ
+
+__all__ = ["Imports"]
+
+CALLS_MAX: Final = 1000
+"""More would cost each test too much time."""
+
+OWNED: Final = frozenset({"Lock", "RLock", "Condition"})
+"""What is taken and given back leaves nothing."""
+
+
+class Imports:
+    """The calls, in order."""
+
+    def __init__(self) -> None:
+        self.can_repeat = True
+        """Else what they have left exists once only."""
+        self._calls: list[tuple[Proxy, str, tuple[Any, ...], Manner]] = []
+
+    def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], manner: Manner) -> None:
+        """That call was answered."""
+        if proxy is None or manner is READ or proxy._proxy_kind in OWNED:
+            return
+        kind = proxy._proxy_kind
+        if kind == "Event" and operation == "wait":
+            return
+        takes = kind == "Barrier" or (kind.endswith("Queue") and manner.hands_out)
+        if takes or len(self._calls) == CALLS_MAX or threading.current_thread() is not threading.main_thread():
+            self.can_repeat = False
+        elif kind.endswith("Semaphore") and operation == "release":
+            self._calls.append((proxy, operation, arguments[:1], manner))  # without the session that took them
+        else:
+            self._calls.append((proxy, operation, arguments, manner))
+
+    def repeat(self) -> None:
+        """Where the proxies point now."""
+        for proxy, *call in self._calls:
+            if not proxy._proxy_settled:
+                proxy._proxy_settle()
+            ask: Any = getattr(proxy, "_shared_ask", proxy._ask)  # a user's object may have to bring its class
+            ask(*call)

@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs of pytest as a user starts them, each on one small file."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.testing import NotHere
+from dthreading.testing.machines import Network
+
+WAIT_S = 300.0
+HEAD = "import os, threading, time\nimport pytest\nimport dthreading, dthreading.queue\n"
+
+
+def run(pytester: pytest.Pytester, text: str, *options: str, status: int | None = None, **outcomes: int) -> str:
+    """A run on a file with this text ends so; what it printed."""
+    pytester.makepyfile(test_it=HEAD + text)
+    result = pytester.runpytest_subprocess(*options, timeout=WAIT_S)
+    result.assert_outcomes(**outcomes)
+    assert result.ret == (int("failed" in outcomes or "errors" in outcomes) if status is None else status)
+    return result.stdout.str()
+
+
+def need_machines() -> None:
+    """Skips where this system has none."""
+    try:
+        Network().close()
+    except NotHere as reason:
+        pytest.skip(str(reason))
