@@ -32,8 +32,9 @@ class Record:
         self._outlives_proxies = outlives_proxies
 
     def has(self, session: int) -> bool:
-        """Whether something stands in it that this session was given."""
-        raise NotImplementedError
+        """Whether what stands in it may have been given to this session."""
+        del session
+        return True
 
     def forget_all(self) -> None:
         """Nothing stands in it any more."""
