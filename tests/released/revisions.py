@@ -30,7 +30,7 @@ class NoSuchRevisionError(Exception):
 
 
 def unpack(revision: str, folder: Path) -> Path:
-    """All files of that revision, in `folder`."""
+    """All files of that revision, in `folder`, and its number where pip would note it: a replica compares the two."""
     try:
         command = ["git", "archive", "--format=zip", revision]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
@@ -40,6 +40,10 @@ def unpack(revision: str, folder: Path) -> Path:
         raise NoSuchRevisionError(error.stderr.decode(errors="replace").strip()) from None
     with zipfile.ZipFile(io.BytesIO(archive)) as files:
         files.extractall(folder)
+    number = _project(folder)["version"]
+    noted = folder / f"dthreading-{number}.dist-info"
+    noted.mkdir(exist_ok=True)
+    (noted / "METADATA").write_text(f"Metadata-Version: 2.1\nName: dthreading\nVersion: {number}\n")
     return folder
 
 
