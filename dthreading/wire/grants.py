@@ -18,14 +18,12 @@ from urllib.parse import quote, unquote
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.rights import CLIENT, OPERATOR, Rights
+from dthreading.wire.worries import ENDS_SOON_S
 
-__all__ = ["ENDS_SOON_S", "GRANT_BYTES_MAX", "Grant", "key_of"]
+__all__ = ["GRANT_BYTES_MAX", "Grant", "key_of"]
 
 GRANT_BYTES_MAX: Final = 3000
 """A grant travels in the first frame of a connection, of which a stranger may make no large ones."""
-
-ENDS_SOON_S: Final = 14 * 86400.0
-"""So long before its end a grant or a certificate is spoken of: whoever renews it may be on holiday."""
 
 FIELDS: Final = ("group", "id", "role", "namespace", "until", "certificate")
 

@@ -17,10 +17,10 @@ from dthreading.wire.groups import descends
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["UNKNOWN_ID", "Kind", "Worry", "worries_of"]
+__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
 
 ENDS_SOON_S: Final = 14 * 86400
-"""So long before its end a certificate is spoken of."""
+"""So long before its end a certificate or a grant is spoken of."""
 
 ROOM_BYTES: Final = 100_000_000
 """What a replica's log may take until its next snapshot has replaced it, with some to spare."""

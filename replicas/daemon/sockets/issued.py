@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import datetime as dt
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
 from dthreading.errors import NotAuthenticated
@@ -27,10 +27,7 @@ if TYPE_CHECKING:
 
     from dthreading.wire.identity import Certificates
 
-__all__ = ["ENDS_SOON_S", "Issued", "Names"]
-
-ENDS_SOON_S: Final = 14 * 86400.0
-"""So long before its end a certificate is spoken of: time to have another one issued."""
+__all__ = ["Issued", "Names"]
 
 
 class Names(NamedTuple):

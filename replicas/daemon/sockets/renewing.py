@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
+from dthreading.wire.worries import ENDS_SOON_S
 from replicas.daemon.journal import log
-from replicas.daemon.sockets.issued import ENDS_SOON_S
 
 if TYPE_CHECKING:
     import asyncio
