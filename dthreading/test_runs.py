@@ -141,7 +141,7 @@ def _is_in_unittest() -> bool:
     frames = list(sys._current_frames().values()) if "unittest" in sys.modules else []  # noqa: SLF001
     while frames:
         frame = frames.pop()
-        if frame.f_globals.get("__name__") in {"unittest.loader", "unittest.suite"}:
+        if frame.f_globals.get("__name__") in {"unittest.main", "unittest.loader", "unittest.suite"}:
             return True
         if frame.f_back is not None:
             frames.append(frame.f_back)

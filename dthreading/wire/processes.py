@@ -13,7 +13,9 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.nonces import RANDOM_BYTES, home_in, marked, nonce, process_in
 
-__all__ = ["PRESENT", "Process", "contained", "find", "fresh_nonce", "home", "is_alive", "lock_file", "nonce_of"]
+__all__ = [
+    "PRESENT", "Process", "contained", "find", "fresh_nonce", "home", "is_alive", "lock_file", "nonce_of", "stack_of",
+]  # fmt: skip
 
 PRESENT: Final = "present"
 """The folder in the embedded group's directory in which each program that runs has locked a file."""
@@ -93,13 +95,26 @@ def contained(nonce: bytes) -> int:
         return 0
     inside = b"%d" % process_in(nonce, home_in(nonce))
     with contextlib.suppress(OSError):
-        if os.readlink("/proc/self") != str(os.getpid()):
-            return 0  # /proc has the numbers of another container
-        for pid in sorted(map(int, filter(str.isdecimal, os.listdir("/proc"))), reverse=True)[:NEWEST]:
+        numbers = os.listdir("/proc") if _shows_our_numbers() else []
+        for pid in sorted(map(int, filter(str.isdecimal, numbers)), reverse=True)[:NEWEST]:
             with contextlib.suppress(OSError):  # it has ended, or is another user's
                 if b"%d" % os.stat(f"/proc/{pid}/ns/pid").st_ino == space and _innermost_number(pid) == inside:
                     return pid
     return 0
+
+
+def stack_of(pid: int) -> int:
+    """What is another number once that process has executed another program; 0 where we cannot see it."""
+    process = find(pid) if _shows_our_numbers() else None
+    return 0 if process is None else process.stack
+
+
+def _shows_our_numbers() -> bool:
+    """Whether /proc does, and not those of another container."""
+    try:
+        return os.readlink("/proc/self") == str(os.getpid())
+    except OSError:
+        return False
 
 
 def _innermost_number(pid: int) -> bytes | None:

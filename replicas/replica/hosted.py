@@ -80,6 +80,10 @@ class Hosted:
         """Where that session's client is connected here, if it is."""
         return self._hosting.connection(session)
 
+    def session_at(self, connection: int) -> int | None:
+        """The session that speaks on that connection, if one does."""
+        return self._hosting.link(connection).session if self._hosting.is_here(connection) else None
+
     @property
     def pending_count(self) -> int:
         """How many of those there are."""

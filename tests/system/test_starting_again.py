@@ -40,6 +40,11 @@ def test_a_program_that_executes_itself_anew_gets_in_at_once(group_is: str, requ
     start(TRY + again, DTHREADING_LEASE=NEVER).ends(says=("True", "True", "True"))
 
 
+def test_a_holder_that_executes_something_else_keeps_nobody_waiting(alone: Programs) -> None:
+    alone(TRY + "    os.execvp('cat', ['cat'])\n").hears("True")
+    alone("say(threading.Lock(name='only one').acquire())", script="next").ends(says=("True",))
+
+
 def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Program:
     """The first process of a new container, all of which ends when that is killed."""
     unshare = [shutil.which("unshare") or "false", "-Urpf", "--mount-proc", "--kill-child"]
