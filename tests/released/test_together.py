@@ -186,7 +186,8 @@ def taken_up(holder: Program, fence: int, programs: Programs) -> None:
     visitor = programs(VISITOR, script="visitor")
     visitor.hears("found")
     holder.tell("finish")
-    holder.ends(says=("released",))
+    holder.ends(says=("released",), complains=None)
+    assert all("no replica has answered" in line for line in holder.complaints().splitlines()), "a start may take long"
     assert int(visitor.hears().removeprefix("holds ")) > fence
     visitor.ends()
 
