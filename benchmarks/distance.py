@@ -10,16 +10,13 @@ and of both the lower quartile counts: other work on this machine makes them slo
 
 from __future__ import annotations
 
-import subprocess
-import tempfile
-from pathlib import Path
+import json
 from typing import Any, Self
 
 from benchmarks.harness import Options, Section, percentile
-from benchmarks.worker import Worker
 from dthreading.testing import NotHere
-from dthreading.testing.machines import Network
-from tests.machines.group import Machine, MachineGroup
+from dthreading.testing.machines import Machine, Machines
+from tests.machines.group import OperatedGroup
 
 ONE_WAY_S = 0.010
 BESIDE_MAX, AWAY_MAX = 2.3, 4.3
@@ -52,13 +49,13 @@ for line in sys.stdin:
 
 def run(options: Options) -> Section:
     section = Section(f"Distance: {2000 * ONE_WAY_S:.0f} ms between all hosts")
-    try:
-        made = Network()
-    except NotHere as why:
-        section.notes.append(f"Not measured: {why}.")
-        return section
-    with tempfile.TemporaryDirectory(prefix="dthreading-") as folder, made as network:
-        group = MachineGroup(network, Path(folder))
+    with Machines() as machines:
+        try:
+            network = machines.network
+        except NotHere as why:
+            section.notes.append(f"Not measured: {why}.")
+            return section
+        group = OperatedGroup(machines)
         away = group.client()
         group.start()
         network.delay(ONE_WAY_S)
@@ -80,11 +77,10 @@ def run(options: Options) -> Section:
             worker.ask("locks", "one")
             gaps = []
             for _ in range(options.pick(5, 1)):
-                leader = group.leader()
+                replica = group.replicas[group.hosts.index(group.leader())]
                 worker.start("lasting", 8.0)
-                leader.kill()
-                gaps.append(worker.answer()["longest"])
-                leader.serve("--cluster", group.servers)
+                with replica.killed():
+                    gaps.append(worker.answer()["longest"])
         section.add("the leader is killed: the longest pair of a client", percentile(gaps, 0.5), "s", DEATH_MAX_S)
     return section
 
@@ -93,40 +89,43 @@ class _Echo:
     """Words from one host to another and back."""
 
     def __init__(self, asker: Machine, answerer: Machine) -> None:
-        self._answering = answerer.program(ANSWER)
-        assert self._answering.stdout is not None
-        port = self._answering.stdout.readline().strip()
-        self._asking = asker.program(ASK, stdin=subprocess.PIPE, TO=f"{answerer.host.address} {port}")
+        self._answering = answerer.start("python", "-c", ANSWER)
+        port = self._answering.wait_for("")
+        self._asking = asker.start("python", "-c", ASK, env={"TO": f"{answerer.address} {port}"})
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for process in (self._asking, self._answering):
-            process.kill()
-            process.communicate()
+        self._asking.close()
+        self._answering.close()
 
     def times(self, count: int) -> list[float]:
         """What each of so many took."""
-        assert self._asking.stdin is not None
-        assert self._asking.stdout is not None
-        self._asking.stdin.write(f"{count}\n")
-        self._asking.stdin.flush()
-        return [float(word) for word in self._asking.stdout.readline().split()]
+        self._asking.send(str(count))
+        return [float(word) for word in self._asking.wait_for("").split()]
 
 
-class _Worker(Worker):
-    """One that works on that host."""
+class _Worker:
+    """A `benchmarks.worker` on that host."""
 
     def __init__(self, machine: Machine, servers: str) -> None:
-        self.process = machine.program(
-            "from benchmarks.worker import Client, obey; obey(Client())",
-            stdin=subprocess.PIPE,
-            DTHREADING_SERVERS=servers,
-            DTHREADING_NAMESPACE="bench",
-        )
+        here = {"DTHREADING_SERVERS": servers, "DTHREADING_NAMESPACE": "bench"}
+        obeys = "import logging; logging.disable(); from benchmarks.worker import Client, obey; obey(Client())"
+        self._program = machine.start("python", "-c", obeys, env=here)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._program.close()
 
     def start(self, what: str, *arguments: Any) -> None:
-        super().start(what, *arguments)
-        assert self.process.stdin is not None
-        self.process.stdin.flush()
+        self._program.send(json.dumps([what, *arguments]))
+
+    def answer(self) -> Any:
+        return json.loads(self._program.wait_for(""))
+
+    def ask(self, what: str, *arguments: Any) -> Any:
+        self.start(what, *arguments)
+        return self.answer()

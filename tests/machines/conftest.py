@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A network for each test that asks for one, or a word on why there is none."""
+"""Machines as users' tests have them, but without a group: these tests start theirs on them, as operators do."""
 
 from __future__ import annotations
 
@@ -7,15 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.testing import NotHere
-from dthreading.testing.machines import Network
+from dthreading.testing.machines import Machines
+from tests.testing.runs import need_machines
 
 
 @pytest.fixture
-def network() -> Iterator[Network]:
-    try:
-        made = Network()
-    except NotHere as reason:
-        pytest.skip(str(reason))
-    with made:
+def machines() -> Iterator[Machines]:
+    need_machines()
+    with Machines() as made:
         yield made
+        print(made.story())  # shown if the test has failed

@@ -8,18 +8,14 @@ connection.
 
 from __future__ import annotations
 
-import subprocess
-from pathlib import Path
-from typing import Any
-
-from dthreading.testing.machines import Network
-from tests.machines.group import MachineGroup
+from dthreading.testing.machines import Machines
+from tests.machines.group import OperatedGroup
 
 LEASE_S = 3600
 
 TURNS = """
 import logging, sys
-logging.basicConfig(stream=sys.stdout)
+logging.basicConfig()
 import dthreading
 lock = dthreading.Lock(name="orders")
 for _ in sys.stdin:
@@ -30,27 +26,12 @@ for _ in sys.stdin:
 """
 
 
-def say(program: subprocess.Popen[Any]) -> None:
-    assert program.stdin is not None
-    program.stdin.write("\n")
-    program.stdin.flush()
-
-
-def hear(program: subprocess.Popen[Any]) -> str:
-    """What it says next, but that it has to wait."""
-    assert program.stdout is not None
-    line = str(program.stdout.readline())
-    while line.startswith("WARNING:dthreading:no replica has answered for "):
-        line = program.stdout.readline()
-    return line.strip()
-
-
-def test_a_way_that_ends_without_a_word_is_found_out_long_before_the_lease(network: Network, tmp_path: Path) -> None:
+def test_a_way_that_ends_without_a_word_is_found_out_long_before_the_lease(machines: Machines) -> None:
     """Of those who call and of those who only wait; of replicas that have nothing to say to each other, too."""
-    group = MachineGroup(network, tmp_path)
+    group = OperatedGroup(machines)
     group.start()
-    clients = [group.client() for _ in range(2)]
-    one, two = (client.program(TURNS, stdin=subprocess.PIPE, DTHREADING_LEASE=str(LEASE_S)) for client in clients)
+    clients = [group.client(name) for name in ("one", "two")]
+    one, two = (client.start("python", "-c", TURNS, env={"DTHREADING_LEASE": str(LEASE_S)}) for client in clients)
 
     def move() -> None:
         for number, client in enumerate(clients, 1):
@@ -60,18 +41,20 @@ def test_a_way_that_ends_without_a_word_is_found_out_long_before_the_lease(netwo
         group.leader().host.cut(arriving=False)
 
     def cut() -> None:
-        network.mend()
-        group.leader().host.cut()
+        machines.network.mend()
+        group.leader().cut()
 
-    say(one)
-    assert hear(one) == "has it"
-    say(two)
+    one.send()
+    one.wait_for("has it")
+    two.send()
     group.leader()
-    network.delay(0.010)
-    for lose in (network.forget, move, silence, cut):
+    machines.network.delay(0.010)
+    for lose in (machines.network.forget, move, silence, cut):
         lose()
-        say(one)
-        assert hear(one) == "gave it back"
-        assert hear(two) == "has it"
-        say(one)
+        one.send()
+        one.wait_for("gave it back")
+        two.wait_for("has it")
+        one.send()
         one, two = two, one
+    warnings = (one.stderr + two.stderr).splitlines()
+    assert all(line.startswith("WARNING:dthreading:no replica has answered for ") for line in warnings), warnings

@@ -8,18 +8,14 @@ from __future__ import annotations
 
 import re
 import shutil
-import signal
-import subprocess
-import sys
 from pathlib import Path
-from typing import Any
 
 import kubernetes_validate
 import pytest
 import yaml
 
-from dthreading.testing.machines import Network
-from tests.machines.group import READY_S, ROOT, Machine
+from dthreading.testing.machines import Machine, Machines, Program
+from tests.machines.group import ROOT, empty
 
 FILE = ROOT / "deploy" / "statefulset.yaml"
 DOCUMENTS = {document["kind"]: document for document in yaml.safe_load_all(FILE.read_text())}
@@ -74,19 +70,20 @@ def test_what_belongs_together_has_the_same_names() -> None:
 class Cluster:
     """What Kubernetes gives pods: names, a disk each, and the secret."""
 
-    def __init__(self, network: Network, folder: Path) -> None:
-        self.network = network
+    def __init__(self, machines: Machines, folder: Path) -> None:
+        self.machines = machines
+        self.replicas: dict[str, Program] = {}
         self.folder = folder
         self.names = folder / "hosts"
         self.names.write_text("127.0.0.1 localhost\n")
         self.nowhere = folder / "resolv.conf"
         self.nowhere.write_text("")
         self.pods = {name: self.machine(name) for name in NAMES}
-        self.pods[NAMES[0]].type("dthreading", "secret", str(folder / "secret"))
+        self.pods[NAMES[0]].run("dthreading", "secret", str(folder / "secret"))
         (folder / "secret").chmod(SET["template"]["spec"]["volumes"][0]["secret"]["defaultMode"])
 
     def machine(self, name: str) -> Machine:
-        machine = Machine(self.network.host(name), self.folder / name)
+        machine = empty(self.machines, name)
         machine.environment["DTHREADING_SECRET_FILE"] = str(self.folder / "secret")
         machine.environment["DTHREADING_SERVERS"] = ",".join(f"{self.name(pod)}:7450" for pod in NAMES)
         return machine
@@ -97,7 +94,7 @@ class Cluster:
 
     def told(self) -> None:
         """The name server knows the pods that there are, ready or not."""
-        lines = [f"{pod.host.address} {self.name(name)}" for name, pod in self.pods.items() if pod.replica is not None]
+        lines = [f"{self.pods[name].address} {self.name(name)}" for name in self.replicas]
         self.names.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
 
     def inside(self, *words: str, disk: Path | None = None) -> list[str]:
@@ -113,8 +110,8 @@ class Cluster:
         pod = self.pods[name]
         values = {"POD": name, "NAMESPACE": NAMESPACE}
         assert {variable["name"] for variable in CONTAINER["env"]} == set(values)
-        places = {"/var/lib/dthreading": str(pod.home / "disk"), "/etc/dthreading": str(self.folder)}
-        (pod.home / "disk").mkdir(exist_ok=True)
+        places = {"/var/lib/dthreading": str(pod.folder / "disk"), "/etc/dthreading": str(self.folder)}
+        (pod.folder / "disk").mkdir(exist_ok=True)
         arguments = []
         given = list(CONTAINER["args"])
         if formed:
@@ -127,63 +124,52 @@ class Cluster:
                 text = text.replace(there, here)
             arguments.append(text)
         assert CONTAINER["command"] == ["dthreading-server"]
-        with pod.log.open("a") as log:
-            words = self.inside(sys.executable, "-m", "replicas.cli", *arguments, disk=pod.home / "disk")
-            pod.replica = pod.host.start(*words, env=pod.environment, stdout=log, stderr=log)
+        self.replicas[name] = pod.start(*self.inside("dthreading-server", *arguments, disk=pod.folder / "disk"))
         self.told()
 
     def wait_ready(self, name: str) -> None:
         """By the probe that Kubernetes sends to the pod's address."""
         pod, probe = self.pods[name], CONTAINER["readinessProbe"]["httpGet"]
         port = next(port["containerPort"] for port in CONTAINER["ports"] if port["name"] == probe["port"])
-        url = f"http://{pod.host.address}:{port}{probe['path']}"
-        try:
-            pod.host.run(sys.executable, "-c", PROBE, url, timeout=READY_S)
-        except subprocess.TimeoutExpired:
-            raise TimeoutError(f"{name}\n{pod.log.read_text()[-3000:]}") from None
+        url = f"http://{pod.address}:{port}{probe['path']}"
+        pod.run("python", "-c", PROBE, url)
 
     def restart(self, name: str, address: str, *, formed: bool = False) -> None:
         """The pod is replaced by one of the same name."""
-        pod = self.pods[name]
-        assert pod.replica is not None
-        pod.replica.send_signal(signal.SIGTERM)
-        assert pod.replica.wait(READY_S) == 0
-        pod.replica = None
+        assert self.replicas.pop(name).stop() == 0
         self.told()
-        pod.host.move(address)
+        self.pods[name].host.move(address)
         self.start(name, formed=formed)
 
 
 @pytest.mark.deep
-def test_pods_form_a_group_and_are_known_by_name_after_a_rolling_restart(network: Network, tmp_path: Path) -> None:
+def test_pods_form_a_group_and_are_known_by_name_after_a_rolling_restart(machines: Machines, tmp_path: Path) -> None:
     """The controller's order: all at once, then one after the other from the last to the first, each when the one
     before is ready. Then one has lost its disk, and takes its own place anew. A program outside works all the time, and
     no call of it fails.
     """
-    cluster = Cluster(network, tmp_path)
+    cluster = Cluster(machines, tmp_path)
     for name in NAMES:
         cluster.start(name)
     for name in NAMES:
         cluster.wait_ready(name)
     client = cluster.machine("client")
-    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    work = client.host.start(*cluster.inside(sys.executable, "-c", WORK), env=client.environment, **pipes)
-    assert work.stdout is not None
-    assert work.stdout.readline() == "begun\n"
+    work = client.start(*cluster.inside("python", "-c", WORK))
+    work.wait_for("begun")
     for number, name in enumerate(reversed(NAMES), 100):
         cluster.restart(name, f"10.77.1.{number}")
         cluster.wait_ready(name)
     lost = cluster.pods[NAMES[1]]
-    shutil.rmtree(lost.home / "disk")
+    shutil.rmtree(lost.folder / "disk")
     for number, name in enumerate(NAMES[1:], 200):
         cluster.restart(name, f"10.77.1.{number}", formed=True)
         cluster.wait_ready(name)
-    words = cluster.inside(sys.executable, "-m", "dthreading.commands", "members", "list")
-    listed = client.host.run(*words, env=client.environment, stdout=subprocess.PIPE, text=True).stdout
+    listed = client.run(*cluster.inside("dthreading", "members", "list")).stdout
     assert sorted(re.findall(rf"^(\d+) +{NAMES[0][:-2]}-(\d)\.", listed, re.MULTILINE)) == [
         ("1", "0"),
         ("3", "2"),
         ("4", "1"),
     ]
-    assert work.communicate("\n", timeout=READY_S) == ("done\n", None)
-    assert work.returncode == 0
+    work.send()
+    work.check()
+    assert work.stdout == "begun\ndone\n"

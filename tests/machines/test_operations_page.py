@@ -4,12 +4,10 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
-from dthreading.testing.machines import Network
-from tests.machines.group import READY_S, ROOT, Machine
+from dthreading.testing.machines import Machines
+from tests.machines.group import ROOT, empty, until_well
 
 NAMES = ("one", "two", "three", "four")
 
@@ -35,31 +33,25 @@ def typed() -> list[tuple[list[str], str, list[str]]]:
     return commands
 
 
-def test_from_nothing_to_the_first_lock(network: Network, tmp_path: Path) -> None:
-    machines = {name: Machine(network.host(name), tmp_path / name) for name in NAMES}
-    tools = tmp_path / "tools"
-    tools.mkdir()
+def test_from_nothing_to_the_first_lock(machines: Machines, tmp_path: Path) -> None:
+    for name in NAMES:
+        machine = empty(machines, name)
+        machine.environment["PATH"] = f"{tmp_path}:{machine.environment['PATH']}"
     for name, text in (("ssh", SSH), ("scp", SCP)):
-        (tools / name).write_text(text.format(homes=tmp_path))
-        (tools / name).chmod(0o755)
-    path = f"{tools}:{Path(sys.executable).parent}:/usr/bin:/bin"
+        (tmp_path / name).write_text(text.format(homes=machine.folder.parent))
+        (tmp_path / name).chmod(0o755)
     said = ""
     for hosts, command, shown in typed():
-        text = re.sub(r"\b(one|two|three):7450", lambda name: f"{machines[name[1]].host.address}:7450", command)
-        for machine in map(machines.__getitem__, hosts):
-            environment = {**machine.environment, "PATH": path}
+        text = re.sub(r"\b(one|two|three):7450", lambda name: f"{machines(name[1]).address}:7450", command)
+        for machine in map(machines, hosts):
             if command.startswith("export "):
                 name, _, value = text.removeprefix("export ").partition("=")
                 machine.environment[name] = value
             elif command.startswith("dthreading-server"):
-                machine.host.start("bash", "-c", f"exec {text}", env=environment, cwd=machine.home)
+                machine.start("bash", "-c", text)
             else:
                 if command == "dthreading status":
-                    machine.until_well()
-                done = machine.host.run(
-                    "bash", "-c", text, env=environment, cwd=machine.home, stdout=subprocess.PIPE, text=True,
-                    check=True, timeout=READY_S,
-                )  # fmt: skip
-                said = done.stdout
-                assert not shown or said.replace(str(machine.home), "/home/locks").splitlines() == shown
+                    until_well(machine)
+                said = machine.run("bash", "-c", text).stdout
+                assert not shown or said.replace(str(machine.folder), "/home/locks").splitlines() == shown
     assert (said.count(" leader "), said.count(" follower ")) == (1, 2)

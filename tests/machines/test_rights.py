@@ -3,18 +3,15 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from dthreading.testing import NotHere
-from dthreading.testing.machines import Network
-from tests.machines.group import Machine, MachineGroup, copy_file
+from dthreading.testing.machines import Machine, Machines
+from tests.machines.group import SECRET, OperatedGroup
 from tests.system.programs import until
+from tests.testing.runs import need_machines
 
 LOCK = """
 import dthreading
@@ -27,51 +24,46 @@ except dthreading.DThreadingError as error:
 
 
 @pytest.fixture(scope="module")
-def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MachineGroup]:
-    try:
-        made = Network()
-    except NotHere as reason:
-        pytest.skip(str(reason))
-    with made as network:
-        group = MachineGroup(network, tmp_path_factory.mktemp("group"))
+def group() -> Iterator[OperatedGroup]:
+    need_machines()
+    with Machines() as machines:
+        group = OperatedGroup(machines)
         group.start()
         group.leader()
         yield group
 
 
 @pytest.fixture(scope="module")
-def client(group: MachineGroup) -> Machine:
+def client(group: OperatedGroup) -> Machine:
     return group.client()
 
 
-def granted(group: MachineGroup, client: Machine, *options: str) -> str:
+def granted(group: OperatedGroup, client: Machine, *options: str) -> str:
     """The client has such a grant from now on, and no secret; the grant's line."""
-    line = group.machines[0].type("dthreading", "grant", *options)
-    client.secret.write_text(line)
+    line = group.hosts[0].run("dthreading", "grant", *options).stdout
+    (client.folder / SECRET).write_text(line)
     return line
 
 
 def result_of(client: Machine, **environment: str) -> str:
-    program = client.program(LOCK, **environment)
-    said, _ = program.communicate(timeout=60)
-    return str(said)
+    return client.run("python", "-c", LOCK, env=environment).stdout
 
 
-def logged(group: MachineGroup, text: str) -> bool:
-    return any(machine.said(text) for machine in group.machines)
+def logged(group: OperatedGroup, text: str) -> bool:
+    return any(text in replica.stderr for replica in group.replicas)
 
 
-def rewrite_secrets(group: MachineGroup, text: str) -> None:
+def rewrite_secrets(group: OperatedGroup, text: str) -> None:
     """Every replica goes by that text when this returns; each of them looks at its own file, at a moment of its own."""
     changed = "the secret file has changed"
-    marks = [machine.log.read_text().count(changed) for machine in group.machines]
-    for machine in group.machines:
-        machine.secret.write_text(text)
-    for machine, mark in zip(group.machines, marks, strict=True):
-        until(lambda machine=machine, mark=mark: machine.log.read_text().count(changed) > mark)  # type: ignore[misc]
+    marks = [replica.stderr.count(changed) for replica in group.replicas]
+    for host in group.hosts:
+        (host.folder / SECRET).write_text(text)
+    for replica, mark in zip(group.replicas, marks, strict=True):
+        until(lambda: replica.stderr.count(changed) > mark)
 
 
-def test_a_grant_is_good_for_its_namespace(group: MachineGroup, client: Machine) -> None:
+def test_a_grant_is_good_for_its_namespace(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--role", "client", "--namespace", "orders*", "--until", "2099-01-01")
     assert result_of(client, DTHREADING_NAMESPACE="orders-1") == "locked\n"
     refused = result_of(client, DTHREADING_NAMESPACE="billing")
@@ -80,18 +72,19 @@ def test_a_grant_is_good_for_its_namespace(group: MachineGroup, client: Machine)
     until(lambda: logged(group, "is for the namespace orders*, and not for 'billing'"))
 
 
-def test_a_client_does_not_pass_for_an_operator(group: MachineGroup, client: Machine) -> None:
+def test_a_client_does_not_pass_for_an_operator(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--role", "client")
-    refused = client.type("dthreading", "members", "remove", "1", code=1)
-    assert "may not look at the group or change it" in refused
+    refused = client.run("dthreading", "members", "remove", "1", check=False)
+    assert refused.returncode == 1
+    assert "may not look at the group or change it" in refused.output
     until(lambda: logged(group, "may not look at the group or change it"))
     granted(group, client, "--role", "operator")
-    assert "leader" in client.type("dthreading", "members", "list")
+    assert "leader" in client.run("dthreading", "members", "list").stdout
 
 
-def test_a_grant_that_was_widened_by_hand_opens_nothing(group: MachineGroup, client: Machine) -> None:
+def test_a_grant_that_was_widened_by_hand_opens_nothing(group: OperatedGroup, client: Machine) -> None:
     line = granted(group, client, "--namespace", "orders*")
-    client.secret.write_text(line.replace("orders*", "*"))
+    (client.folder / SECRET).write_text(line.replace("orders*", "*"))
 
     def refused() -> bool:
         """Again and again: a replica logs ten such lines in ten seconds, and others have written theirs."""
@@ -101,22 +94,16 @@ def test_a_grant_that_was_widened_by_hand_opens_nothing(group: MachineGroup, cli
     until(refused)
 
 
-def test_a_program_with_another_secret_is_told_so(group: MachineGroup, client: Machine) -> None:
-    client.secret.write_text("11" * 32)
+def test_a_program_with_another_secret_is_told_so(group: OperatedGroup, client: Machine) -> None:
+    (client.folder / SECRET).write_text("11" * 32)
     assert result_of(client).startswith("NotAuthenticated ")
 
 
-def test_a_relay_with_a_certificate_of_its_own_is_found_out(group: MachineGroup, client: Machine) -> None:
+def test_a_relay_with_a_certificate_of_its_own_is_found_out(group: OperatedGroup, client: Machine) -> None:
     """It speaks TLS to both sides, and would read along."""
-    copy_file(group.machines[0].secret, client.secret)
-    relay = Path(__file__).with_name("relay.py")
-    server = f"{group.machines[0].host.address}:7450"
-    with client.log.open("w") as log:
-        running = client.host.start(
-            sys.executable, relay, server, stdout=subprocess.PIPE, stderr=log, text=True, env=client.environment
-        )
-    assert running.stdout is not None
-    address = running.stdout.readline().strip()
+    client.put(group.secret, str(SECRET))
+    running = client.start("python", Path(__file__).with_name("relay.py"), f"{group.hosts[0].address}:7450")
+    address = running.wait_for("127.0.0.2:")
     refused = result_of(client, DTHREADING_SERVERS=address)
     assert "certificate of its own" in refused, refused
     running.kill()
@@ -152,34 +139,30 @@ print(sum(calls), *failed, flush=True)
 """
 
 
-def test_the_secret_changes_under_load_without_a_failed_call(group: MachineGroup) -> None:
+def test_the_secret_changes_under_load_without_a_failed_call(group: OperatedGroup) -> None:
     """One file, copied to every host three times, and nothing is started again."""
-    client = group.client()
-    old, new = client.secret.read_text().strip(), "ab" * 32
-    program: subprocess.Popen[Any] = client.host.start(
-        sys.executable, "-c", BUSY, env=client.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    )
-    assert program.stdout is not None
-    assert program.stdout.readline() == "at work\n"
+    client = group.client("busy")
+    old, new = (client.folder / SECRET).read_text().strip(), "ab" * 32
+    program = client.start("python", "-c", BUSY)
+    program.wait_for("at work")
     for lines in (f"{old}\n{new}\n", f"{new}\n{old}\n", f"{new}\n"):
-        client.secret.write_text(lines)
+        (client.folder / SECRET).write_text(lines)
         rewrite_secrets(group, lines)
     until(lambda: logged(group, "its secret was replaced"))
     group.leader()
-    calls, *failed = program.communicate("stop\n", timeout=60)[0].split(maxsplit=1)
+    program.send("stop")
+    program.check()
+    calls, *failed = program.stdout.removeprefix("at work\n").split(maxsplit=1)
     assert not failed
     assert int(calls) > 0
     assert result_of(client) == "locked\n"
 
 
-def test_a_revoked_grant_ends_at_once(group: MachineGroup, client: Machine) -> None:
+def test_a_revoked_grant_ends_at_once(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--id", "spare")
-    program = client.host.start(
-        sys.executable, "-c", BUSY, env=client.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    )
-    assert program.stdout is not None
-    assert program.stdout.readline() == "at work\n"
-    rewrite_secrets(group, group.machines[0].secret.read_text() + "revoked spare\n")
+    program = client.start("python", "-c", BUSY)
+    program.wait_for("at work")
+    rewrite_secrets(group, group.secret.read_text() + "revoked spare\n")
     until(lambda: logged(group, "the grant spare was revoked"))
     assert "the grant spare was revoked" in result_of(client)
-    program.kill()
+    program.close()  # it may have ended by itself
