@@ -79,6 +79,8 @@ def test_a_command_is_waited_for(machines: Machines) -> None:
     machines.timeout = 0.05
     with pytest.raises(TimeoutError, match=r"web.4 has not ended after 0.05 s \(machines.timeout\)"):
         web.run("sleep", "3600")
+    with pytest.raises(TimeoutError, match=r"web.5 has not said 'no' after 0.05 s"):
+        web.start("sh", "-c", "while echo yes; do sleep 0.01; done").wait_for("no")
 
 
 def test_a_program_that_fails_unseen_is_told_of(machines: Machines) -> None:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import shlex
@@ -124,21 +125,17 @@ class Machine:
 
     def kill(self) -> None:
         """All its programs are killed. Its files stay, and others may be started."""
-        running = self._running()
-        for program in running:  # so that none sees another one die
-            program.signal(signal.SIGSTOP)
-        for program in running:
-            program.kill()
+        self._strike(lambda program: program.signal(signal.SIGSTOP))  # so that none sees another one die
+        with contextlib.suppress(ProcessLookupError):  # they were just ending
+            self._strike(Program.kill)
 
     def pause(self) -> None:
         """All its programs stand still."""
-        for program in self._running():
-            program.pause()
+        self._strike(Program.pause)
 
     def resume(self) -> None:
         """They go on."""
-        for program in self._running():
-            program.resume()
+        self._strike(Program.resume)
 
     def cut(self, *others: Machine | str) -> None:
         """Nothing gets from here to those machines or back, and nobody is told. "group" stands for the replicas, and
@@ -186,10 +183,13 @@ class Machine:
     def _call_file(self) -> Path:
         return self._scene.keeper.folder / f"{self.name}-{next(self._calls)}.call"
 
-    def _running(self) -> list[Program]:
-        if running := [program for program in (*self.programs, *self.commands) if program.running]:
-            return running
-        raise ProcessLookupError(f"nothing runs on {self.name}, so nothing was struck")
+    def _strike(self, how: Callable[[Program], object]) -> None:
+        running = [program for program in (*self.programs, *self.commands) if program.running]
+        if not running:
+            raise ProcessLookupError(f"nothing runs on {self.name}, so nothing was struck")
+        for program in running:
+            with contextlib.suppress(ProcessLookupError):  # it has ended just now
+                how(program)
 
     def _hosts(self, others: tuple[Machine | str, ...]) -> list[Host]:
         hosts = {host.name: host for host in self.host.network.hosts if host is not self.host}

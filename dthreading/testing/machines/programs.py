@@ -107,7 +107,7 @@ class Program:
     def wait(self) -> int:
         """Until it has ended: its exit status."""
         with self._changed:
-            self._until(self._is_over, "has not ended")
+            self._until(self._is_over)
             assert self.returncode is not None
             return self.returncode
 
@@ -126,24 +126,19 @@ class Program:
 
         """
         with self._changed:
-            looked = self._heard
-
-            def find() -> list[str]:
-                nonlocal looked
+            looked, deadline = self._heard, time.monotonic() + self._scene.timeout
+            while True:
                 fresh = list(itertools.islice(reversed(self._lines), self._said - looked))
                 looked = self._said
-                for later, (_, _, line) in reversed(list(enumerate(fresh))):
-                    if text in line:
-                        self._heard = self._said - later
-                        return [line.rstrip("\n")]
+                while fresh:
+                    if text in (line := fresh.pop()[2]):
+                        self._heard = self._said - len(fresh)
+                        return line.rstrip("\n")
                 if self._is_over():
-                    raise AssertionError(
-                        f"{self.name} has ended with status {self.returncode} and not said {text!r}\n"
-                        + self._last_words()
-                    )
-                return []
-
-            return str(self._until(find, f"has not said {text!r}")[0])
+                    ended = f"{self.name} has ended with status {self.returncode} and not said {text!r}"
+                    raise AssertionError(f"{ended}\n{self._last_words()}")
+                if time.monotonic() > deadline or not self._changed.wait(deadline - time.monotonic()):
+                    raise self._too_late(f"has not said {text!r}")
 
     def send(self, line: str = "") -> None:
         """A line for its standard input."""
@@ -282,18 +277,19 @@ class Program:
             self._strike(number, what)
             self._expected = True
             self.signal(signal.SIGCONT)
-            self._until(lambda: not self.running, "has not ended")
+            self._until(lambda: not self.running)
             assert self._status is not None
             return self._status
 
     def _is_over(self) -> bool:
         return not self.running and not self._comes_back
 
-    def _until(self, condition: Callable[[], Any], otherwise: str) -> Any:
-        seconds = self._scene.timeout
-        if found := self._changed.wait_for(condition, seconds):
-            return found
-        raise TimeoutError(f"{self.name} {otherwise} after {seconds:g} s (machines.timeout)\n{self._last_words()}")
+    def _until(self, has_ended: Callable[[], bool]) -> None:
+        if not self._changed.wait_for(has_ended, self._scene.timeout):
+            raise self._too_late("has not ended")
+
+    def _too_late(self, what: str) -> TimeoutError:
+        return TimeoutError(f"{self.name} {what} after {self._scene.timeout:g} s (machines.timeout)\n{self._last_words()}")
 
     def _text(self, *streams: str) -> str:
         with self._changed:

@@ -17,7 +17,7 @@ from dthreading.testing.nemesis import Striker
 
 __all__ = ["ProgramNemesis"]
 
-STARTS_S: Final = 20.0
+STARTS_S: Final = 10.0
 """A victim may take so long from its start to its first word with the group."""
 
 AIM_S: Final = 3.0

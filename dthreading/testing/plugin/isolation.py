@@ -200,11 +200,11 @@ class Isolation:
         settings = config.current()
         for session in {session for session, _, _ in self._blamed - own}:
             ask_each(settings, settings.servers, "end", (session, "the end of a test"), SETTLED_S)
-        held = {left for left in own if left[1] == "holds" and left[2].partition(" ")[0] in HELD}
+        known = {thing for thing, (_, target) in self._lines.items() if target.kind in HELD}
+        held = {left for left in own if left[1] == "holds" and left[2] in known}
         for _, _, thing in held:
-            if thing in self._lines:
-                with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
-                    _release(client, self._lines[thing][1])
+            with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
+                _release(client, self._lines[thing][1])
         self._told -= held
         if own - held and all(left in own for left in self._told if left[0] == client.session):
             self._end_session()  # nothing else ends a wait, or sends an item back
@@ -215,7 +215,7 @@ class Isolation:
         self._told.update(self._left())
 
     def _left(self) -> dict[tuple[int, str, str], str]:
-        if not self._lines and not _has_children():
+        if not self.calls and not _has_children():
             return {}
         client = runtime._clients.get(runtime._CLIENT)
         session = link = None
@@ -253,6 +253,7 @@ class Isolation:
         @functools.wraps(settle)
         def settled(proxy: Proxy) -> None:
             settle(proxy)
+            self.calls += 1
             self._used[id(proxy)] = weakref.ref(proxy)
 
         @functools.wraps(call)
