@@ -106,6 +106,15 @@ def test_a_function_is_called_there(machines: Machines) -> None:
         web.call(print, unsendable)
 
 
+def test_programs_import_what_the_test_can(machines: Machines, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages" / "shop.py").write_text("print('open')")
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+    monkeypatch.chdir(tmp_path)
+    web = machines("web")
+    assert web.run("python", "-m", "shop").stdout == web.run("python", "site-packages/shop.py").stdout == "open\n"
+
+
 def test_files_go_to_and_fro(machines: Machines, tmp_path: Path) -> None:
     one, two = machines("one", "two")
     (tmp_path / "orders").write_text("b\na\n")

@@ -16,6 +16,7 @@ import functools
 import importlib.util
 import os
 import re
+import site
 import socket
 import sys
 import time
@@ -197,14 +198,12 @@ class Machines:
 
     def _environment(self) -> dict[str, str]:
         """The test's, in which `import` finds what the test finds."""
-        installed = (sys.prefix, sys.base_prefix)
-        own = [os.path.abspath(path) for path in (*sys.path, "") if not _is_below(path, installed)]  # noqa: PTH100
         return {
             **({"DTHREADING_LEASE": f"{LEASE_S:g}"} if self._group else {}),
             **os.environ,
             **self._group,
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]),
-            "PYTHONPATH": os.pathsep.join(dict.fromkeys(own)),
+            "PYTHONPATH": os.pathsep.join(_import_path()),
             "PYTHONUNBUFFERED": "1",
         }
 
@@ -235,6 +234,8 @@ def _is_one(on: object) -> bool:
     return isinstance(on, str | Machine | Program)
 
 
-def _is_below(path: str, folders: tuple[str, ...]) -> bool:
-    """Whether the interpreter finds that by itself. In PYTHONPATH it would come before the standard library."""
-    return any(Path(path).is_relative_to(Path(folder) / "lib") for folder in folders) or path.endswith("-packages")
+def _import_path() -> list[str]:
+    """The test's, without what the interpreter finds by itself: that would come before the standard library."""
+    standard = Path(os.__file__).parent
+    itself = {standard, standard / "lib-dynload", *map(Path, site.getsitepackages()), Path(site.getusersitepackages())}
+    return list(dict.fromkeys(str(Path(path).absolute()) for path in (*sys.path, "") if Path(path) not in itself))

@@ -289,7 +289,9 @@ class Program:
             raise self._too_late("has not ended")
 
     def _too_late(self, what: str) -> TimeoutError:
-        return TimeoutError(f"{self.name} {what} after {self._scene.timeout:g} s (machines.timeout)\n{self._last_words()}")
+        return TimeoutError(
+            f"{self.name} {what} after {self._scene.timeout:g} s (machines.timeout)\n{self._last_words()}"
+        )
 
     def _text(self, *streams: str) -> str:
         with self._changed:
