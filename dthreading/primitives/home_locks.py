@@ -46,7 +46,7 @@ LOOK_S_MAX: Final = 1.0
 
 ATTEMPTS: Final = 3
 TURN_S: Final = 0.02
-"""At each such attempt to move an RLock, the move waits so long to have it itself: it may change hands all the time."""
+"""At each such attempt to move a lock, the move waits so long to have it itself: it may change hands all the time."""
 
 _AT_ONCE: Final = itertools.repeat(False)
 _NOT_YET: Final[Iterator[bool]] = iter(())
@@ -144,7 +144,7 @@ class OwnableAtHome(AtHome, Ownable):
             while is_home(self) and not _close_free(self):
                 wait_for_exits()
                 attempts += 1
-                if attempts % ATTEMPTS or not isinstance(self, RLock):
+                if attempts % ATTEMPTS:
                     _close_held(self)
                 else:
                     _wait_for_turn(self)
@@ -366,17 +366,19 @@ def _close_held(lock: OwnableAtHome) -> None:
 
 
 def _wait_for_turn(lock: OwnableAtHome) -> None:
-    """An RLock changes hands faster than the group answers. While this thread has it, the home closes on nobody."""
+    """It changes hands faster than the group answers. While this thread has it, the home closes on nobody."""
     taken = False
     try:
         for taken in map(lock._home_lock.acquire, (True,), (TURN_S,)):
             break
         if taken and is_home(lock) and _holder(lock).depth == 1:
-            door = lock._home_door = Door()
+            door = Door()
             door.close(NOBODY)
+            lock._home_door = door
     finally:
-        if taken and lock._home_lock._is_owned():
-            lock._home_lock.release()
+        if taken:
+            with contextlib.suppress(RuntimeError):  # a signal handler has let go of it
+                lock._home_lock.release()
 
 
 def _reopen(lock: OwnableAtHome) -> None:

@@ -161,6 +161,16 @@ def test_who_waits_at_home_goes_on_when_another_process_releases_the_lock(late_g
             time.sleep(0.001)
 
 
+def test_it_moves_though_it_changes_hands_at_every_attempt(kind, late_group, background, monkeypatch):
+    lock, attempts = kind(), []
+    monkeypatch.setattr(home_locks, "_close_free", lambda _: False)
+    monkeypatch.setattr(home_locks, "_close_held", attempts.append)
+    copied = copy.copy(lock)
+    assert attempts
+    assert background(lock._home_lock.acquire, False).result()
+    assert is_free(copied, background)
+
+
 def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
     """A tracer that lets others run between two lines of the move, now and then."""
 
