@@ -1,113 +1,150 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a call of a replicated class costs beside one of a primitive, in bytecodes: the same on a busy machine."""
+"""Calls of a replicated class, in turns with the previous release; and what the size of an object costs."""
 
 from __future__ import annotations
 
+import contextlib
+import statistics
+import subprocess
 import sys
-from collections.abc import Callable
-from types import CodeType, FrameType
-from typing import Any
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
 
-from benchmarks.counted import OWN
 from benchmarks.harness import Options, Section, Table
-from benchmarks.parts import Parts
-from dthreading.objects.ready import Counter
-from dthreading.session import Manner, Target
-from dthreading.session.calls import CALL, CALL_GUARDED, READ, RELEASE
-from dthreading.wire.messages import Lifetime
-from replicas.machine import commands
-from replicas.objects.limits import MACHINE_VERSION, Limits
-from tests.tracing import traced
+from tests.released import revisions
+from tests.server.cluster import ROOT, Cluster
 
-WAITERS = 1_000
-NEVER = 10**9
-"""What they wait for the counter to reach."""
+PROGRAM: Final = """
+import statistics, sys, threading, time
+from dthreading.objects import named, reads, replicated
 
-ADD_MAX = 1.3
-READ_MAX = 1.0
-WAITERS_MAX = 1.06
-"""Less than 1.05 of a whole call: sockets, loops and proxies, which are not counted here, run half as much again."""
+@replicated
+class Work:
+    def __init__(self):
+        self.count, self.table, self.row = 0, {}, []
+    def add(self):
+        self.count += 1
+    @reads
+    def value(self):
+        return self.count
+    def compute(self):
+        self.count += sum(number * number % 7 for number in range(10_000))
+    def fill(self, start):
+        self.table.update({f"key {number}": [number] for number in range(start, start + 1000)})
+    def change(self):
+        self.table["key 7"][0] += 1
+    def extend(self):
+        self.row += range(1000)
 
+def lone(call, count=100):
+    times = []
+    for _ in range(count):
+        start = time.perf_counter()
+        call()
+        times.append(time.perf_counter() - start)
+    return statistics.median(times)
 
-class Counted(Parts):
-    """Three replicas and a session without sockets, which know the class Counter."""
+def crowd(count=50):
+    threads = [threading.Thread(target=lone, args=(work.add, count)) for _ in range(16)]
+    return lone(lambda: [[one.start() for one in threads], [one.join() for one in threads]], 1) / count / 16
 
-    def __init__(self) -> None:
-        super().__init__(Limits(machine_version=MACHINE_VERSION).to_settings())
-        self.known = Counter._shared_known  # type: ignore[attr-defined]  # noqa: SLF001
-        self.say(commands.codec.encode(commands.Define("bench", 1, self.known.packed.program.encode(), replaces=False)))
+def large(kind, thousands):
+    one = named(f"{kind} {thousands}", Work)
+    for number in range(thousands):
+        one.fill(number * 1000) if kind == "dict" else one.extend()
+    return lone(one.change if kind == "dict" else one.add)
 
-    def one(self, kind: str, operation: str, arguments: tuple[Any, ...], manner: Manner) -> tuple[Any, ...]:
-        """A call, as `call` and `steps` take it."""
-        made_of = {"Object": self.known.described((), {}), "Semaphore": (0,)}.get(kind, ())
-        return Target("bench", kind, kind, made_of, Lifetime.NAMED), operation, arguments, manner
+if __name__ == "__main__":
+    work = named("work", Work)
+    for line in sys.stdin:
+        print(eval(line), flush=True)
+"""
 
-    def method(self, name: str, *arguments: Any, operation: str = "call", manner: Manner = CALL) -> tuple[Any, ...]:
-        """The same of a method of the counter."""
-        return self.one("Object", operation, (name, self.known.data.dumps([*arguments])), manner)
+CALLS: Final = {
+    "a lone call": "lone(work.add)",
+    "a read": "lone(work.value)",
+    "a call of 16 threads": "crowd()",
+    "a method that computes": "lone(work.compute, 10)",
+}
+RESTART: Final = "a restart after 5,000 calls"
 
-    def steps(self, call: tuple[Any, ...]) -> int:
-        """What is run for it in the client's session and in all replicas; of a few of them the least."""
-        self.call(*call)
-        return min(_bytecodes(lambda: self.call(*call)) for _ in range(5))
-
-
-def _bytecodes(action: Callable[[], object]) -> int:
-    """What `action` runs, without what stands in this folder. One process counts for a moment, see counted.py."""
-    count = 0
-    if sys.version_info < (3, 12):
-
-        def trace(frame: FrameType, event: str, _: Any) -> Any:
-            nonlocal count
-            frame.f_trace_opcodes, frame.f_trace_lines = True, False
-            count += event == "opcode" and not frame.f_code.co_filename.startswith(OWN)
-            return trace
-
-        with traced(trace):
-            action()
-        return count
-
-    monitoring: Any = getattr(sys, "monitoring")  # noqa: B009 - the oldest version that we support has none
-
-    def instruction(code: CodeType, _: int) -> Any:
-        nonlocal count
-        if code.co_filename.startswith(OWN):
-            return monitoring.DISABLE
-        count += 1
-        return None
-
-    monitoring.use_tool_id(monitoring.PROFILER_ID, __name__)
-    monitoring.register_callback(monitoring.PROFILER_ID, monitoring.events.INSTRUCTION, instruction)
-    monitoring.set_events(monitoring.PROFILER_ID, monitoring.events.INSTRUCTION)
-    try:
-        action()
-    finally:
-        monitoring.set_events(monitoring.PROFILER_ID, 0)
-        monitoring.free_tool_id(monitoring.PROFILER_ID)
-    return count
+AT_MOST: Final = {"a lone call": 1.15, "a call of 16 threads": 1 / 0.9, "a method that computes": 0.5}
+IN_MEMORY_AT_MOST: Final = {"a lone call": 1.8}
 
 
-def run(_: Options) -> Section:
-    section = Section("Calls of replicated classes")
-    section.notes.append(
-        "Bytecodes of one call in the client's session and three replicas together: all that lies between the proxies"
-        " and the sockets. Both ends of each ratio are taken in one group."
-    )
-    group = Counted()
-    add = group.method("add", 1)
-    release = group.steps(group.one("Semaphore", "release", (1,), RELEASE))
-    locked = group.steps(group.one("Lock", "locked", (), READ))
-    read = group.steps(group.method("value", operation="look", manner=READ))
-    alone = group.steps(add)
-    for _ in range(WAITERS):
-        assert not group.begin(*group.method("reached", NEVER, manner=CALL_GUARDED)).settled
-    waited_for = group.steps(add)
-    rows: list[list[object]] = [
-        ["Semaphore.release()", release], ["Counter.add()", alone], [f"the same while {WAITERS} wait", waited_for],
-        ["Lock.locked()", locked], ["Counter.value()", read],
-    ]  # fmt: skip
-    section.tables.append(Table(["", "bytecodes"], rows))
-    section.add("add of a Counter to release of a Semaphore", alone / release, "x", ADD_MAX)
-    section.add("read of a Counter to locked() of a Lock", read / locked, "x", READ_MAX)
-    section.add(f"add while {WAITERS} wait for the same to one without", waited_for / alone, "x", WAITERS_MAX)
+class Side:
+    """A group on the code of a tree, and a program of the same."""
+
+    def __init__(self, cluster: Cluster, program: subprocess.Popen[str]) -> None:
+        self.cluster, self.program = cluster, program
+
+    def seconds(self, expression: str) -> float:
+        """What the program finds."""
+        assert self.program.stdout is not None
+        print(expression, file=self.program.stdin, flush=True)
+        return float(self.program.stdout.readline())
+
+    def restart(self) -> float:
+        """From the start of all replicas to the first answer."""
+        self.cluster.kill()
+        start = time.perf_counter()
+        for node in self.cluster.nodes:
+            node.start(wait=False)
+        self.seconds("lone(work.add, 1)")
+        return time.perf_counter() - start
+
+
+@contextlib.contextmanager
+def side(tree: Path, file: Path, size: int, *, memory: bool) -> Iterator[Side]:
+    cluster = Cluster(size, memory=memory)
+    cluster.terms.environment |= revisions.environment(tree)
+    with cluster:
+        environment = cluster.client_environment(DTHREADING_NAMESPACE="bench", **revisions.environment(tree))
+        adding = [*revisions.command(tree, "dthreading"), "objects", "add", f"{file}:Work"]
+        subprocess.run(adding, env=environment, check=True, capture_output=True)
+        pipe = subprocess.PIPE
+        with subprocess.Popen([sys.executable, file], env=environment, stdin=pipe, stdout=pipe, text=True) as program:
+            made = Side(cluster, program)
+            made.seconds("lone(work.add)")
+            yield made
+
+
+def in_turns(sides: list[Side], measure: Callable[[Side], float], rounds: int) -> list[float]:
+    """The medians of both in microseconds, and that of their ratios."""
+    found = []
+    for number in range(rounds):
+        one = {at: measure(sides[at]) * 1e6 for at in ((0, 1), (1, 0))[number % 2]}
+        found.append((one[0], one[1], one[1] / one[0]))
+    return [statistics.median(column) for column in zip(*found, strict=True)]
+
+
+def run(options: Options) -> Section:
+    section, rounds = Section("Calls of replicated classes"), options.pick(10, 2)
+    section.notes.append(f"Medians of {rounds} rounds, in turns with a group of {revisions.PREVIOUS[:7]} beside it.")
+    rows: list[list[object]] = []
+    with tempfile.TemporaryDirectory(prefix="dthreading-objects-") as folder:
+        file = Path(folder, "work.py")
+        file.write_text(PROGRAM, encoding="utf-8")
+        trees = revisions.unpack(revisions.PREVIOUS, Path(folder)), ROOT
+        for where, size, memory in ("one on disk", 1, False), ("three on disk", 3, False), ("three in memory", 3, True):
+            with contextlib.ExitStack() as stack:
+                sides = [stack.enter_context(side(tree, file, size, memory=memory)) for tree in trees]
+                for what, expression in CALLS.items():
+                    found = in_turns(sides, lambda one, expression=expression: one.seconds(expression), rounds)
+                    rows.append([what, where, *found])
+                    if most := (IN_MEMORY_AT_MOST if memory else AT_MOST).get(what):
+                        section.add(f"{what}, {where}", found[2], "x", most)
+        with side(trees[0], file, 1, memory=False) as before, side(ROOT, file, 1, memory=False) as now:
+            for one in before, now:
+                one.seconds("lone(work.add, 5000)")
+            rows.append([RESTART, "one on disk", *in_turns([before, now], Side.restart, rounds)])
+            sizes = [
+                [kind, *(now.seconds(f"large({kind!r}, {count})") * 1e6 for count in (1, 10, 100))]
+                for kind in ("dict", "list")
+            ]
+    section.tables.append(Table(["", "replicas", "before, us", "now, us", "ratio"], rows))
+    section.tables.append(Table(["a lone call, us", "1,000 entries", "10,000", "100,000"], sizes))
     return section

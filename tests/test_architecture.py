@@ -39,12 +39,8 @@ IMPURE_CALLS = frozenset({"hash", "id", "open", "input", "print", "eval", "exec"
 # Pure modules may load these though they import something impure, because they take only its classes.
 HARMLESS = {
     "dthreading.errors": frozenset({"queue", "threading"}),
-    # Dates and UUIDs are data; which date it is now is told by the log, and so is the seed of all random numbers.
+    # Dates and UUIDs are data.
     "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
-    "replicas.classes.chance": frozenset({"datetime", "random"}),
-    "replicas.classes.library": frozenset({"datetime"}),
-    "replicas.classes.space": frozenset({"datetime"}),
-    "replicas.classes.text": frozenset({"datetime"}),
 }
 
 # The arrows. A module of the first column may import, within our two packages, only what the second one names.
@@ -52,20 +48,22 @@ HARMLESS = {
 ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.paxos": ("replicas.paxos",),
     "replicas.classes": ("replicas.classes", "dthreading.wire", "dthreading.errors"),
-    "replicas.objects": ("replicas.objects", "replicas.classes", "dthreading.wire", "dthreading.errors"),
+    "replicas.objects": ("replicas.objects", "replicas.classes.messages", "dthreading.wire", "dthreading.errors"),
     "replicas.machine": (
-        "replicas.machine", "replicas.objects", "replicas.classes", "replicas.paxos.values", "dthreading.wire",
+        "replicas.machine", "replicas.objects", "replicas.paxos.values", "dthreading.wire",
         "dthreading.errors",
     ),
     "replicas.replica": (
-        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.paxos", "dthreading.wire",
+        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.messages", "replicas.paxos",
+        "dthreading.wire",
         "dthreading.errors",
     ),
     "replicas.storage": ("replicas.storage", "replicas.paxos", "dthreading.wire", "dthreading.errors"),
     "replicas.naming": ("replicas.naming", "dthreading.wire"),  # a process that a replica tells what it knows
     "replicas.daemon": (
         "=replicas", "replicas.daemon", "replicas.naming.view", "replicas.replica", "replicas.machine",
-        "replicas.paxos", "replicas.storage", "dthreading.wire", "dthreading.errors",
+        "replicas.objects.limits", "replicas.classes.messages", "replicas.paxos", "replicas.storage",
+        "dthreading.wire", "dthreading.errors",
     ),
     "replicas": ("replicas", "dthreading.wire", "dthreading.errors"),
     "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it

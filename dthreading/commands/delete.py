@@ -4,11 +4,15 @@
 from __future__ import annotations
 
 import argparse
+import shlex
+import sys
+from pathlib import Path
 from typing import Any, Final
 
 from dthreading.commands.finding import add_name, described, find_one, have_done, refuse, signature
 from dthreading.commands.output import print_json, say, who
 from dthreading.commands.questions import settings_of
+from dthreading.wire.folders import project_of
 
 __all__ = ["add_parser"]
 
@@ -27,12 +31,17 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
-    found = find_one(settings, arguments)
+    own = project_of(str(Path.cwd() / "here.py")) if settings.embedded else settings.namespace
+    found = find_one(settings, arguments, own=own)
     if isinstance(found, int):
         return found
     answer, known = found
     if not arguments.force and (use := _use(known)):
         return refuse(f"{described(known)} is in use ({use}); --force deletes it all the same")
+    is_foreign = known.get("project", known["namespace"]).partition(": ")[0] != own.partition(": ")[0]
+    if is_foreign and arguments.namespace is None and not _agrees(known):
+        where = shlex.quote(known.get("project", known["namespace"]))
+        return refuse(f"{described(known)} belongs elsewhere, and is left alone; --namespace {where} deletes it")
     place, gone = (known["namespace"], known["name"]), f"{described(known)} has gone by itself"
     by = (signature(),) if arguments.force and "forced" in answer else ()  # replicas of 0.1.0 take none
     if code := have_done(settings, answer["asked"], "deleted", "delete", *place, *by, undone=gone):
@@ -42,6 +51,16 @@ def _run(arguments: argparse.Namespace) -> int:
     else:
         say(f"deleted {described(known)}")
     return 0
+
+
+def _agrees(known: dict[str, Any]) -> bool:
+    """Asks whoever is at the terminal."""
+    if not sys.stdin or not sys.stdin.isatty():
+        return False
+    try:
+        return input(f"{described(known)} belongs elsewhere. Delete it? [y/N] ").strip().lower() in {"y", "yes"}
+    except EOFError:
+        return False
 
 
 def _use(known: dict[str, Any]) -> str:

@@ -25,8 +25,12 @@ def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> Non
     command.add_argument("--namespace", "--project", metavar="TEXT", help=where)
 
 
-def find_one(settings: Settings, arguments: argparse.Namespace) -> tuple[dict[str, Any], dict[str, Any]] | int:
-    """The status of the replica that was asked, and what it says of the object; or an exit code, and why was said."""
+def find_one(
+    settings: Settings, arguments: argparse.Namespace, *, own: str | None = None
+) -> tuple[dict[str, Any], dict[str, Any]] | int:
+    """The status of the replica that was asked, and what it says of the object; or an exit code, and why was said.
+    `own`: the namespace or project that is meant where several have that name.
+    """
     found = look(settings, arguments.name)
     if found is None:
         return 1
@@ -34,6 +38,7 @@ def find_one(settings: Settings, arguments: argparse.Namespace) -> tuple[dict[st
     name, namespace = arguments.name, arguments.namespace
     named = [known for known in listed if known["name"] == name]
     objects = [known for known in named if namespace is None or namespace in {known["namespace"], known.get("project")}]
+    objects = [known for known in objects if _place(known) == own] or objects
     if len(objects) == 1:
         return answer, objects[0]
     places = "; ".join(_place(known) or "''" for known in objects or named)

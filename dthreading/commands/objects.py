@@ -75,10 +75,11 @@ def _add(arguments: argparse.Namespace) -> int:
         complain("dthreading: the embedded group takes each class from the program that uses it: just run that")
         return 2
     known = _known(arguments.place)
-    program = known.packed.program
+    packed = known.packed
     knowing = [answer["replica"] for answer in ask_all(settings) if answer.get("machine_version", 0) > 1]
     namespace = settings.namespace if arguments.namespace is None else arguments.namespace
-    return _tell(arguments, _ask(arguments, "add", namespace, known.version, program.encode(), False, *knowing))
+    about = namespace, known.version, packed.program.encode(), False, packed.origin.encode()
+    return _tell(arguments, _ask(arguments, "add", *about, *knowing))  # the last for leaders of version 0.1.0
 
 
 def _remove(arguments: argparse.Namespace) -> int:

@@ -96,8 +96,12 @@ def _chain(known: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Itera
 def _told(known: dict[str, Any], chain: list[dict[str, Any]]) -> Iterator[str]:
     if known["fault"]:
         yield f"{described(known)} is broken: {known['fault']}"
+    elif running := known.get("running"):
+        yield f"{described(known)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
     elif not known["holders"]:
         yield f"{described(known)} is held by nobody"
+    if known.get("trouble"):
+        yield f"  What it does by itself has failed: {known['trouble']}"
     for holder in known["holders"]:
         yield f"{described(known)} is held by {who(holder)}"
         yield from _standing(holder)

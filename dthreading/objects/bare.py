@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of a class without what says nothing to replicas: annotations, docstrings, type parameters, and the
+"""The text of a class without what says nothing when it runs: annotations, docstrings, type parameters, and the
 decorator that made it replicated. So a class means the same whether it is annotated or not, on whichever version of
 Python.
 """
@@ -13,8 +13,6 @@ from collections.abc import Container, Iterator
 from types import ModuleType
 from typing import Any, Final
 
-from dthreading.wire.classes.grammar import Refusal
-
 __all__ = ["SHARED", "annotated", "bare", "is_own"]
 
 SHARED: Final = frozenset({list, dict, set})
@@ -24,7 +22,7 @@ _IDLE_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
 
 _OF_OTHERS: Final = sys.stdlib_module_names | {"dthreading"}
-"""Modules that replicas have, or never will."""
+"""Modules that every host has."""
 
 _TYPING: Final = frozenset({"typing", "typing_extensions"})
 
@@ -61,16 +59,17 @@ def annotated(statement: ast.AST, names: dict[str, Any]) -> Iterator[Any]:
                         continue  # a Literal, say
 
 
-def bare(statement: Any, names: dict[str, Any]) -> Any:
+def bare(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
     """The statement itself, bared.
 
     Args:
         statement: a class or function.
         names: what its names mean. What it takes from modules of the user's own, as in `helpers.total()`, gets a name
-            of its own, and stands here as well.
+            of its own, and stands here as well, with a dollar before it where it comes from.
+        typed: a library reads the annotations of its attributes, so they stay, as texts.
 
     """
-    return _Baring(names).visit(statement)
+    return _Baring(names, typed).visit(statement)
 
 
 def _made_in(statement: ast.AST) -> frozenset[str]:
@@ -89,25 +88,28 @@ def is_own(module: Any, names: dict[str, Any]) -> bool:
 
 
 class _Baring(ast.NodeTransformer):
-    def __init__(self, names: dict[str, Any]) -> None:
-        self._names = names
+    def __init__(self, names: dict[str, Any], typed: bool) -> None:
+        self._names, self._typed = names, typed
         self._made: frozenset[str] = frozenset()
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
         module = self._meaning(node.value)
-        if is_own(module, self._names) and hasattr(module, node.attr) and self._made.isdisjoint(_first_name(node)):
+        is_read = isinstance(node.ctx, ast.Load) and self._made.isdisjoint(_first_name(node))
+        if is_read and is_own(module, self._names) and hasattr(module, node.attr):
             name = f"{module.__name__.replace('.', '_')}_{node.attr}"
             name = name.upper() if node.attr.isupper() else name
             if name not in self._made and self._names.setdefault(name, getattr(module, node.attr)) is getattr(
                 module, node.attr
             ):
+                self._names[f"${name}"] = module, node.attr
                 return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
         self.generic_visit(node)
         return node
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
-        """Where it means a list, say, a copy of that is used: the group keeps none that all objects share."""
-        if type(self._names.get(node.id)) not in SHARED or node.id in self._made:
+        """Where it means a constant list, say, a copy of that is used: the group keeps none that all objects share."""
+        is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper()
+        if not is_constant or node.id in self._made or not isinstance(node.ctx, ast.Load):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
@@ -119,13 +121,20 @@ class _Baring(ast.NodeTransformer):
         self.generic_visit(node)
         return node
 
-    def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.FunctionDef:
+    def visit_FunctionDef(self, node: Any) -> Any:
+        kinds = [one.annotation for one in node.args.args if one.annotation is not None][:1]
+        node.decorator_list = [  # `singledispatch` would read it there
+            ast.Call(one, kinds, []) if kinds and getattr(one, "attr", "") == "register" else one
+            for one in node.decorator_list
+        ]
         node.returns = None
         _forget_types(node)
         node.decorator_list = [one for one in node.decorator_list if not self._is_for_checkers(one, _FOR_CHECKERS)]
         node.body = _without_docstring(node.body)
         self.visit_Lambda(node)
         return node
+
+    visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name in ast
 
     def visit_Lambda(self, node: Any) -> Any:
         """Whatever is an argument or a variable there hides what has its name outside."""
@@ -175,13 +184,15 @@ class _Baring(ast.NodeTransformer):
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.stmt:
         """What is annotated stays, since a dataclass makes fields of it; only not as what."""
         mark = ast.unparse(node.annotation).partition("[")[0].rpartition(".")[2]
-        if mark == "ClassVar":
+        if mark == "ClassVar" and not self._typed:
             made: ast.stmt = ast.Pass() if node.value is None else ast.Assign([node.target], node.value)
             made.lineno = node.lineno
             return self.generic_visit(made)  # type: ignore[return-value]
         if mark in _FIELD_MARKS:
-            raise Refusal(f"{mark} cannot be used in a replicated class", node.lineno)
-        node.annotation = ast.Constant(None)
+            node.annotation = _plain_base(node.annotation)
+        else:
+            is_read = self._typed and not self._made  # else it is in a function
+            node.annotation = ast.Constant(ast.unparse(node.annotation) if is_read else None)
         self.generic_visit(node)
         return node
 

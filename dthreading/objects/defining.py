@@ -5,6 +5,7 @@ Elsewhere that is an operator's right, and the error says what he has to type.
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 import time
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading import config
 from dthreading.connection import asking, runtime
 from dthreading.errors import ClassMismatch, GroupUnreachable
+from dthreading.wire.classes.program import Origin
 from dthreading.wire.places import is_in_run, module_name
 
 if TYPE_CHECKING:
@@ -24,7 +26,7 @@ AGAIN_S: Final = 0.005
 """Between two looks whether the group has it."""
 
 ALIKE: Final = range(1, 100)
-"""The replicas that know what a class is: all that a test run may have, since they are of this version."""
+"""Leaders of version 0.1.0 want to be told which replicas know what a class is: all that a test run may have."""
 
 _defined: set[tuple[str, str, str]] = set()
 """What this process has brought where, by name and digest. Once: else two programs with two texts would take turns."""
@@ -44,19 +46,22 @@ def define(known: Known, namespace: str, mismatch: TypeError) -> None:
     """
     if getattr(mismatch, "outdated", False):
         raise mismatch
-    program = known.packed.program
+    program, origin = known.packed.program, known.packed.origin
     client: Any = runtime.client()
     settings = config.current()
-    about = (namespace, known.version, program.encode(), True)
     if hasattr(client, "define"):  # a local group of tests: each of them is new, and this process's alone
-        client.define(*about)
+        client.define(namespace, known.version, program._replace(origin=origin).encode(), True)
         return
     key = (namespace, program.name, known.digest)
     if key in _defined:
         return
     if settings.embedded or is_in_run(namespace):
-        _ask_until_done(settings, about)
+        if known.packed.needs_packages:
+            origin = Origin(origin.constants, (sys.executable, *map(os.path.abspath, sys.path)))
+        _ask_until_done(settings, (namespace, known.version, program.encode(), True, origin.encode()))
     else:
+        if "needs the package" in str(mismatch):
+            raise mismatch
         where = f" --namespace {shlex.quote(namespace)}" if namespace else ""
         command = f"dthreading objects add {_place_of(known)}{where}"
         why = mismatch if isinstance(mismatch, ClassMismatch) else f"the group does not know the class {program.name}"

@@ -1,35 +1,46 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a living class to the program that replicas run: its text, that of the functions and classes that it uses, and
-the constants of all of them. Whatever else it names is refused, with the file and the line.
+"""From a living class to the program that a host loads: its text, that of the user's functions and classes which it
+uses, their constants, and imports of all else. What a program does besides stays here.
 """
 
 from __future__ import annotations
 
 import ast
 import builtins
+import contextlib
 import dis
 import math
+import re
 import sys
+from abc import ABCMeta
+from collections.abc import Iterator
 from dataclasses import fields
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from importlib import import_module
+from importlib.util import resolve_name
 from inspect import unwrap
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType, UnionType
 from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, get_origin, is_typeddict
 
-from dthreading.objects import marks
 from dthreading.objects.bare import SHARED, annotated, bare, is_own
-from dthreading.objects.methods import MUTABLE, check_attributes, check_methods, check_stores
-from dthreading.objects.source import closed_over, functions_of, is_constant, rebound_in, text_of
+from dthreading.objects.refusals import MUTABLE, check_attributes, check_methods, check_stores
+from dthreading.objects.source import (
+    binding_of,
+    closed_over,
+    functions_of,
+    is_changed,
+    rebound_in,
+    registered_with,
+    text_of,
+)
 from dthreading.primitives.proxy import Proxy
-from dthreading.wire.classes.data import MARK_MEMBER, Data, made_of
-from dthreading.wire.classes.grammar import Refusal, check, refuse_module, refuse_name
-from dthreading.wire.classes.names import BUILTINS, MODULE_ADVICE, MODULES, OBJECTS
-from dthreading.wire.classes.program import Part, Program
-from dthreading.wire.classes.trees import plain
+from dthreading.wire.classes import marks
+from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
+from dthreading.wire.classes.program import READY, Origin, Part, Program
+from dthreading.wire.classes.trees import Refusal, plain
 from dthreading.wire.places import module_name
 
 __all__ = ["NotYet", "Packed", "pack", "plain_class"]
@@ -38,6 +49,15 @@ PLAIN: Final = "__plain__"
 """Where a replicated class keeps the class as it was written."""
 
 _LASTING: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
+
+_OBJECTS: Final = "dthreading.objects"
+
+_FIRST: Final = (
+    "abc", "bisect", "collections", "collections.abc", "contextlib", "copy", "dataclasses", "datetime", "decimal",
+    "enum", "fractions", "functools", "heapq", "itertools", "json", "math", "operator", "random", "string", "time",
+    "typing",
+)  # fmt: skip
+"""Where a function or class is looked for first: the module that it names itself differs between versions of Python."""
 
 
 class NotYet(Refusal):
@@ -49,7 +69,14 @@ class Packed(NamedTuple):
 
     program: Program
     classes: dict[str, type]
-    """Those whose instances may travel, by the names that the replicas have for them."""
+    """Those whose instances may travel, by the names that a host has for them."""
+    origin: Origin
+    needs_packages: bool
+    """It imports what is not Python's own."""
+
+
+class _NoValue(Refusal):
+    """What a name means cannot be said by its value: the statement that has made it may do."""
 
 
 def plain_class(cls: Any) -> Any:
@@ -58,11 +85,11 @@ def plain_class(cls: Any) -> Any:
 
 
 def pack(cls: type) -> Packed:
-    """Raises Refusal for the first thing that replicas would not run."""
-    packer = _Packer()
-    name = packer.take(cls)
+    """Raises Refusal for the first thing that the group could not keep."""
     check_methods(cls)
-    return Packed(Program(name, tuple(packer.parts)), packer.classes)
+    packer = _Packer()
+    program = Program(packer.take(cls), tuple(packer.parts))
+    return Packed(program, packer.classes, Origin(dict(packer.constants())), packer.needs_packages)
 
 
 class _Use(NamedTuple):
@@ -83,9 +110,11 @@ class _Packer:
         self._closed: set[tuple[str, str]] = set()
         """Those that only a function around the text knows."""
         self._kept: list[object] = []
+        self._computed: list[tuple[type, ast.ClassDef]] = []
+        self.needs_packages = False
 
     def take(self, thing: Any) -> str:
-        """A class or function, with all that it uses; returns the name that it has on the replicas."""
+        """A class or function, with all that it uses; returns the name that it has in a host."""
         known = self._taken.get(id(thing))
         if known is not None:
             return ".".join(known)
@@ -100,41 +129,51 @@ class _Packer:
         self._taken[id(thing)] = module, name
         self._bound[module, name] = thing
         where = _Where(module, {**names, **closed}, file, name, frozenset(closed))
-        try:
+        with _placed(file):
             self._take_statement(thing, statement, where)
-        except Refusal as refusal:
-            if refusal.file or not refusal.line:
-                raise
-            raise type(refusal)(refusal.why, refusal.line, file) from None
+            for registered in registered_with(name, file) if hasattr(thing, "registry") else ():
+                self._take_statement(None, registered, where)
         return f"{module}.{name}"
 
     def _take_statement(self, thing: Any, statement: Any, where: _Where) -> None:
         for found in annotated(statement, where.names):
             self._take_data(found, where)
+        is_typed = isinstance(thing, type) and _is_typed(thing, where.names)
         if isinstance(thing, type):
-            if isinstance(statement, ast.ClassDef):
+            if isinstance(statement, ast.ClassDef) and not is_typed:
                 check_attributes(thing, statement, where.file)
-            self._note_classes(thing, where.module, thing.__name__, statement.lineno)
-        stripped = bare(statement, where.names)
-        check(stripped)
-        check_stores(stripped, where.names, where.own if isinstance(thing, type) else "")
+                self._computed.append((thing, statement))
+            self._note_classes(thing, where.module, thing.__name__)
+        check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
+        typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
+        stripped = bare(statement, where.names, typed=is_typed)
         where = where._replace(attributes=_attributes(stripped))
-        for use in _uses(stripped):
+        for use in (*_uses(stripped), *typed):
             if use.name != where.own:
                 self._need(use, where)
+        for node in ast.walk(stripped):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                self._imports(getattr(node, "module", None) or node.names[0].name)
         self.parts.append(Part(where.module, plain(stripped)))
 
-    def _note_classes(self, cls: type, module: str, name: str, line: int) -> None:
-        if data := made_of(cls):
-            why = f"{cls.__name__} is a kind of {data.__name__}, and of an instance the group keeps attributes alone"
-            raise Refusal(f"{why}: keep one on self", line)
+    def constants(self) -> Iterator[tuple[str, bytes]]:
+        """Attributes of classes that another run of their text might give otherwise, or not at all."""
+        data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
+        for cls, statement in self._computed:
+            fixed = {one for inner in statement.body if not _calls(inner) for one in _made_by(inner)}
+            for name, value in vars(cls).items() if type(cls) in {type, ABCMeta} else ():
+                if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
+                    with contextlib.suppress(NotPlain):
+                        yield f"{names[cls]}.{name}", data.dumps(value, exactly=True)
+
+    def _note_classes(self, cls: type, module: str, name: str) -> None:
         self.classes[f"{module}.{name}"] = cls
         for inner_name, inner in vars(cls).items():
             if isinstance(inner, type) and inner.__qualname__ == f"{cls.__qualname__}.{inner_name}":
-                self._note_classes(inner, module, f"{name}.{inner_name}", line)
+                self._note_classes(inner, module, f"{name}.{inner_name}")
 
     def _take_data(self, found: Any, where: _Where) -> None:
-        """What stands in an annotation: instances of the user's classes there may be passed, if replicas take these."""
+        """What stands in an annotation: instances of the user's classes there may be passed."""
         for part in get_args(found):  # Thing = Order | Job
             self._take_data(part, where)
         found = plain_class(found)
@@ -142,71 +181,103 @@ class _Packer:
             return
         if found.__qualname__.rpartition(".")[0].rpartition(".")[2] not in {"", "<locals>"}:
             return  # it comes with the class around it
-        is_data = hasattr(found, "__dataclass_fields__") or issubclass(found, Enum) or hasattr(found, "_fields")
-        if is_data or is_own(sys.modules.get(found.__module__), where.names):
-            before = [*self.parts], {**self.classes}, {**self._taken}, {**self._bound}
-            try:
+        if is_own(sys.modules.get(found.__module__), where.names) or found.__module__ == where.names.get("__name__"):
+            with contextlib.suppress(*() if is_record(found) else (Refusal,)), self._whole():
                 self.take(found)
-            except Refusal:
-                if is_data:
-                    raise
-                self.parts, self.classes, self._taken, self._bound = before
+        elif is_record(found):
+            self._named(found, _Use("", 0), where)
+
+    @contextlib.contextmanager
+    def _whole(self) -> Iterator[None]:
+        """What is refused in there has left nothing behind."""
+        before = [*self.parts], {**self.classes}, {**self._taken}, {**self._bound}, {*self._closed}, [*self._computed]
+        try:
+            yield
+        except Refusal:
+            self.parts, self.classes, self._taken, self._bound, self._closed, self._computed = before
+            raise
 
     # --- names
 
     def _need(self, use: _Use, where: _Where) -> None:
-        """Whatever a text names comes along, comes from Python, or is refused."""
+        """Whatever a text names comes along, or is imported."""
         name = use.name
         if name not in where.names:
-            if name in BUILTINS:
-                return
             if not hasattr(builtins, name):
                 raise NotYet(f"{where.own} uses {name}, which is not there yet: define it above", use.line)
-            raise Refusal(refuse_name("", name), use.line)
+            return
         value = plain_class(where.names[name])
         known = self._bound.get((where.module, name), value)
+        if isinstance(value, ModuleType):
+            self._import_inner(value, use, where)
         if known is value and (where.module, name) in self._bound:
             return
         if name in where.closed:
             self._closed.add((where.module, name))
         if (where.module, name) in self._closed and known != value:  # all of a module's names are in one place there
             why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
-            raise Refusal(why, use.line)
+            raise _NoValue(why, use.line)
+        try:
+            with self._whole():
+                self._by_value(value, use, where)
+        except _NoValue:
+            if name in where.closed or not self._by_statement(value, use, where):
+                raise
+
+    def _by_value(self, value: Any, use: _Use, where: _Where) -> None:
+        name = use.name
         if isinstance(value, ModuleType):
-            self._import(value, use, where)
+            known = _OBJECTS if value is marks else value.__name__
+            self._imports(known)
+            self._add(where, name, value, ast.Import([ast.alias(known, name)]))
         elif is_typeddict(value):
-            self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], ast.Name("dict", ast.Load())))
+            self._assign(where, name, value, ast.Name("dict", ast.Load()))
         elif isinstance(value, TypeVar):
-            self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], ast.Constant(None)))
+            self._assign(where, name, value, ast.Constant(None))
         elif isinstance(value, NewType):  # which gives back what it is given
-            itself = ast.parse("lambda value: value", mode="eval").body
-            self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], itself))
-        elif (origin := _origin_of(value)) is not None:
-            module, original = origin
-            if why := refuse_module(module) or refuse_name(module, original):
-                raise Refusal(why, use.line)
-            self._add(where, name, value, ast.ImportFrom(module, [ast.alias(original, name)], 0))
+            self._assign(where, name, value, ast.parse("lambda value: value", mode="eval").body)
+        elif (origin := _origin_of(value, use, where)) is not None:
+            self._imports(origin[0])
+            if is_record(value):
+                self.classes[f"{value.__module__}.{value.__qualname__}"] = value
+            self._add(where, name, value, ast.ImportFrom(origin[0], [ast.alias(origin[1], name)], 0))
         elif type(value) is object or _has_text(value):
-            self._take_used(value, use, where)
+            if type(value) is object:
+                self._take_mark(value, use, where)
+            elif "<locals>" in value.__qualname__ and _is_hidden(value, name, where):
+                raise _NoValue(f"{name}() is made by another function", use.line)
+            else:
+                self.take(value)
             module, original = self._taken[id(value)]
             if (module, original) != (where.module, name):
                 self._add(where, name, value, ast.ImportFrom(module, [ast.alias(original, name)], 0))
         else:
-            constant = self._constant(value, use, where)
-            self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], constant))
+            self._assign(where, name, value, self._constant(value, use, where))
 
-    def _take_used(self, thing: Any, use: _Use, where: _Where) -> None:
-        """A package that the user has not written is refused where he uses it, whatever is in its way."""
-        if type(thing) is object:
-            self._take_mark(thing, use, where)
-            return
-        try:
-            self.take(thing)
-        except Refusal:
-            package = thing.__module__.partition(".")[0]
-            if is_own(sys.modules.get(thing.__module__), where.names):
-                raise
-            raise Refusal(refuse_module(package), use.line) from None
+    def _by_statement(self, value: Any, use: _Use, where: _Where) -> bool:
+        """A pattern, a logger, an instance: a host makes it as its module did. False: nothing there says how."""
+        name, statement = use.name, binding_of(use.name, where.file)
+        module, original = where.names.get(f"${name}", (None, name))
+        if module is None and isinstance(statement, ast.ImportFrom):
+            dotted = resolve_name("." * statement.level + (statement.module or ""), where.names.get("__package__"))
+            module, original = sys.modules.get(dotted), statement.names[0].name
+        if module is None:
+            if statement is None:
+                return False
+            self._bound[where.module, name] = value
+            if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), where.names):
+                self._take_data(type(value), where)
+            self._take_statement(None, statement, where._replace(own=name, closed=frozenset()))
+            return True
+        home = module.__name__
+        if is_own(module, where.names):
+            home = module_name(vars(module)) or home
+            with _placed(module.__file__):
+                self._need(_Use(original, 0), _Where(home, {**vars(module)}, module.__file__, where.own))
+        else:
+            self._imports(home)
+        self._add(where, name, value, ast.ImportFrom(home, [ast.alias(original, name)], 0))
+        return True
 
     def _take_mark(self, mark: object, use: _Use, where: _Where) -> None:
         """`MISSING = object()`."""
@@ -221,14 +292,23 @@ class _Packer:
         self._taken[id(mark)] = where.module, name
         self.classes[f"{where.module}.{name}"] = mark  # type: ignore[assignment]
 
-    def _import(self, module: ModuleType, use: _Use, where: _Where) -> None:
-        known = "dthreading.objects" if module.__name__ == marks.__name__ else module.__name__
-        if why := refuse_module(known):
-            raise Refusal(why, use.line)
-        for attribute, line in where.attributes.get(use.name, ()):
-            if why := refuse_name(known, attribute):
-                raise Refusal(why, line)
-        self._add(where, use.name, module, ast.Import([ast.alias(known, use.name)]))
+    def _import_inner(self, module: ModuleType, use: _Use, where: _Where) -> None:
+        """`xml.dom.Node` takes an import of `xml.dom`."""
+        for path in where.attributes.get(use.name, ()):
+            inner = f"{module.__name__}.{path}"
+            if inner in {f"{_OBJECTS}.{one}" for one in ("named", "reset", "within")}:
+                raise Refusal(
+                    f"{where.own} uses {path}(), and a method cannot call other objects of the group", use.line
+                )
+            is_new = (where.module, f"${inner}") not in self._bound and inner not in {*_FIRST, _OBJECTS}
+            if is_new and inner in sys.modules and not is_own(module, where.names):
+                self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
+
+    def _imports(self, module: str) -> None:
+        self.needs_packages |= module.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}
+
+    def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
+        self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], expression))
 
     def _add(self, where: _Where, name: str, value: object, statement: ast.stmt) -> None:
         self._kept.append(value)
@@ -239,9 +319,7 @@ class _Packer:
     def _constant(self, value: Any, use: _Use, where: _Where) -> ast.expr:
         what = f"{use.name}, which {where.own} uses,"
         if use.name in rebound_in(where.file):
-            raise Refusal(
-                f"{what} is set by a `global`, of which the group does not hear: pass it as an argument", use.line
-            )
+            raise Refusal(f"{what} is set by a `global`, which the group does not keep: keep it on self", use.line)
         if isinstance(value, Flag):
             return ast.Call(self._named(type(value), use, where), [ast.Constant(value.value)], [])
         if isinstance(value, Enum):
@@ -265,21 +343,17 @@ class _Packer:
             return ast.Tuple([self._class(one, use, where) for one in get_args(value)], ast.Load())
         if isinstance(get_origin(value), type):
             return self._class(get_origin(value), use, where)
-        if type(value) in SHARED and is_constant(use.name, where.file):
+        is_state = isinstance(value, MUTABLE) and is_changed(use.name, where.file)
+        if is_state or hasattr(value, "__next__"):
+            why = f"{what} is a {type(value).__name__} that changes, which the group does not keep: keep it on self"
+            raise Refusal(why, use.line)
+        if type(value) in SHARED:
             return self._shared(value, use, where)
         if type(value) in {float, *_LASTING}:
             return ast.Call(ast.Name("$constant", ast.Load()), [ast.Constant(Data({}).dumps(value))], [])
-        if isinstance(value, MUTABLE):
-            kind = type(value).__name__
-            raise Refusal(
-                f"{what} is a {kind}, which could change without the group: keep it on self"
-                + ("" if use.name.isupper() else f", or call it {use.name.upper()} if it never changes"),
-                use.line,
-            )
-        if isinstance(value, Proxy):
+        if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
             raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)
-        advice = MODULE_ADVICE.get(type(value).__module__, "pass what is needed of it as an argument")
-        raise Refusal(f"{what} is a {type(value).__name__}: {advice}", use.line)
+        raise _NoValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
 
     def _class(self, cls: Any, use: _Use, where: _Where) -> ast.expr:
         if cls is NoneType:
@@ -295,9 +369,7 @@ class _Packer:
             if not isinstance(one, type | FunctionType | BuiltinFunctionType):
                 return self._constant(one, use, where)
             if one.__name__ == "<lambda>":
-                raise Refusal(
-                    f"{use.name}, which {where.own} uses, has a lambda in it: give it a name by `def`", use.line
-                )
+                raise _NoValue(f"{use.name}, which {where.own} uses, has a lambda in it", use.line)
             return self._named(one, use, where)
 
         if type(value) is dict:
@@ -312,10 +384,11 @@ class _Packer:
 
     def _named(self, thing: Any, use: _Use, where: _Where) -> ast.expr:
         """A name that means this class or function where a constant is made, whatever else has that name."""
-        if thing.__module__ == "builtins" and thing.__name__ in BUILTINS:
-            return ast.Name(thing.__name__, ast.Load())
-        name = f"${thing.__name__}"
-        self._need(_Use(name, use.line), where._replace(names={name: thing}))
+        own = thing.__name__
+        if thing.__module__ == "builtins" and vars(builtins).get(own) is thing:
+            return ast.Name(own, ast.Load())
+        name = f"${own}"
+        self._need(_Use(name, use.line), where._replace(names={name: thing, "__name__": where.names.get("__name__")}))
         return ast.Name(name, ast.Load())
 
 
@@ -329,30 +402,76 @@ class _Where(NamedTuple):
     """The class or function that the text defines."""
     closed: frozenset[str] = frozenset()
     """Those of the names that only the function around it knows."""
-    attributes: dict[str, list[tuple[str, int]]] = {}  # noqa: RUF012 - never changed
-    """By name, the attributes that the text asks it for, each with its line."""
+    attributes: dict[str, list[str]] = {}  # noqa: RUF012 - never changed
+    """By name, the attributes that the text asks it for, and theirs: "dom" and "dom.Node"."""
 
 
-def _attributes(statement: ast.stmt) -> dict[str, list[tuple[str, int]]]:
-    found: dict[str, list[tuple[str, int]]] = {}
+@contextlib.contextmanager
+def _placed(file: str) -> Iterator[None]:
+    """What is refused in there stands in that file, unless it says otherwise."""
+    try:
+        yield
+    except Refusal as refusal:
+        if refusal.file or not refusal.line:
+            raise
+        raise type(refusal)(refusal.why, refusal.line, file) from None
+
+
+def _attributes(statement: ast.stmt) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
     for node in ast.walk(statement):
-        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
-            found.setdefault(node.value.id, []).append((node.attr, node.lineno))
+        if isinstance(node, ast.Attribute):
+            name, _, path = ast.unparse(node).partition(".")
+            found.setdefault(name, []).append(path)
     return found
 
 
-def _origin_of(value: Any) -> tuple[str, str] | None:
-    """The module of Python's, or of ours, from which a function or class comes, and its name there."""
-    if not isinstance(value, type | FunctionType | BuiltinFunctionType) and not hasattr(value, "__origin__"):
+def _in_annotations(statement: ast.stmt) -> list[str]:
+    annotations = [ast.unparse(one.annotation) for one in ast.walk(statement) if isinstance(one, ast.AnnAssign)]
+    return re.findall(r"(?<![\w.])\w+", " ".join(annotations))
+
+
+def _calls(statement: ast.stmt) -> bool:
+    return not isinstance(statement, ast.FunctionDef) and any(isinstance(one, ast.Call) for one in ast.walk(statement))
+
+
+def _made_by(statement: ast.stmt) -> list[str]:
+    return [one.id for one in ast.walk(statement) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)]
+
+
+def _is_hidden(made: Any, name: str, where: _Where) -> bool:
+    """Whether what a function has made is a decorator's stand-in for that name, or has none of its own."""
+    statement = None if name in where.closed else binding_of(name, where.file)
+    return isinstance(statement, ast.FunctionDef) or (statement is not None and made.__name__ == "<lambda>")
+
+
+def _is_typed(cls: type, names: dict[str, Any]) -> bool:
+    """Whether a package has had a hand in making it, and may have read its annotations."""
+    homes = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
+    foreign = [one for one in homes if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
+    return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
+
+
+def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
+    """The module from which a host imports a function or class, and its name there. None: its text comes along."""
+    name = getattr(value, "__name__", None)
+    if not callable(value) or not isinstance(name, str):
         return None
-    if isinstance(value, FunctionType) and value in _OWN:
-        return OBJECTS, _OWN[value]
-    home, name = getattr(value, "__module__", None) or "", getattr(value, "__name__", None) or ""
-    for module in (home, home.lstrip("_"), home.partition(".")[0], *MODULES):
-        if module in MODULES and module != OBJECTS and getattr(import_module(module), name, None) is value:
+    home = getattr(value, "__module__", None) or ""
+    if home == marks.__name__:
+        return _OBJECTS, name
+    if home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names) or home == READY:
+        return None
+    if home.partition(".")[0] == "dthreading" and not home.endswith(".errors"):
+        if not (isinstance(value, type) and issubclass(value, Proxy)):
+            raise Refusal(f"{where.own} uses {name}(), and a method cannot call other objects of the group", use.line)
+        return "queue" if name.endswith("Queue") else "threading", name  # nobody shares what is inside an object
+    near = [home, home.lstrip("_"), home.partition(".")[0]]
+    for module in (*[one for one in near if one in _FIRST], *_FIRST, *reversed(near)):
+        if getattr(sys.modules.get(module), name, None) is value:
             return module, name
-    if home != "builtins" and (isinstance(value, BuiltinFunctionType) or _is_pythons(value)):
-        return home.lstrip("_"), name
+    if _has_text(value) and home in sys.modules:
+        raise _NoValue(f"{use.name}, which {where.own} uses, is nothing that {home} has by name", use.line)
     return None
 
 
@@ -367,9 +486,6 @@ def _is_pythons(thing: Any) -> bool:
     """Whether it is a function or class of Python's own modules, whose text differs between versions."""
     home = getattr(thing, "__module__", None) or ""
     return isinstance(thing, type | FunctionType) and home.partition(".")[0] in sys.stdlib_module_names
-
-
-_OWN: Final[dict[Any, str]] = {getattr(marks, name): name for name in ("at", "caller", "left", "reads", "then", "when")}
 
 
 def _uses(statement: ast.stmt) -> list[_Use]:

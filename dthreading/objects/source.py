@@ -13,17 +13,22 @@ import linecache
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
-from inspect import unwrap
 from itertools import chain
 from types import CodeType, FunctionType
 from typing import Any, Final, TypeAlias
 
-from dthreading.wire.classes.grammar import Refusal
-from dthreading.wire.classes.names import CHANGING
+from dthreading.wire.classes.trees import Refusal
 
-__all__ = ["closed_over", "functions_of", "is_constant", "rebound_in", "text_of"]
+__all__ = ["binding_of", "closed_over", "functions_of", "is_changed", "rebound_in", "registered_with", "text_of"]
 
-Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.Assign
+Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
+
+_CHANGING: Final = frozenset({
+    "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
+    "intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault",
+    "sort", "subtract", "symmetric_difference_update", "update",
+})  # fmt: skip
+"""Methods of Python's own containers that change them."""
 
 _WRITTEN: Final = ("<string", "<attrs")
 """Begins the names of files that never were: of the methods that `dataclass` and the like have written."""
@@ -36,6 +41,8 @@ def functions_of(cls: type) -> Iterator[FunctionType]:
         while hasattr(inner, "__wrapped__"):
             inner = inner.__wrapped__
         if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_WRITTEN):
+            continue
+        if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
             continue
         if inner.__module__ == cls.__module__ and inner.__qualname__.startswith(f"{cls.__qualname__}."):
             yield inner
@@ -67,7 +74,7 @@ def text_of(thing: Any) -> tuple[Definition, str]:
     name = thing.__qualname__
     if not lines:
         raise Refusal(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
-    wanted: Any = ast.ClassDef if isinstance(thing, type) else ast.FunctionDef
+    wanted: Any = ast.ClassDef if isinstance(thing, type) else ast.FunctionDef | ast.AsyncFunctionDef
     if thing.__name__ == "<lambda>":
         wanted = ast.Assign
     nodes = list(ast.walk(ast.parse("".join(lines))))
@@ -78,12 +85,47 @@ def text_of(thing: Any) -> tuple[Definition, str]:
     shape = _shape if _is_compiled_by_python(thing) else _outline
     if not found or any(code.co_filename == file and shape(code) not in known for code in codes):
         raise Refusal(f"{file} has changed since {name} was made: start the program again")
-    statement = found[-1]
-    is_decorated = isinstance(statement, ast.FunctionDef) and statement.decorator_list
-    if is_decorated and unwrap(thing.__globals__.get(name, thing)) is not thing:  # by that name everybody calls it
-        why = f"{name}() stands under a decorator that hides it: put @functools.wraps above what that returns"
-        raise Refusal(why, statement.lineno, file)
-    return _alone(lines, statement), file
+    return _alone(lines, found[-1]), file
+
+
+def binding_of(name: str, file: str) -> ast.stmt | None:
+    """The last statement at the top of that file which gives the name its meaning. It is the caller's own."""
+    found: ast.stmt | None = None
+    for statement in _at_the_top(ast.parse("".join(_lines(file))).body):
+        match statement:
+            case ast.FunctionDef(name=made) if made == name:
+                found = statement
+            case ast.Assign(targets=targets) if name in [one.id for one in _stored(targets)]:
+                for other in _stored(targets):  # which may mean something else by now
+                    other.id = name if other.id == name else "$"
+                found = statement
+            case ast.AnnAssign(target=ast.Name(id=made), value=ast.expr() as value) if made == name:
+                found = ast.copy_location(ast.Assign([statement.target], value), statement)
+            case ast.ImportFrom(names=aliases):
+                for alias in [one for one in aliases if (one.asname or one.name) == name]:
+                    found = ast.copy_location(ast.ImportFrom(statement.module, [alias], statement.level), statement)
+    return found
+
+
+def _stored(targets: list[ast.expr]) -> list[ast.Name]:
+    nodes = [node for target in targets for node in ast.walk(target)]
+    return [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+
+
+def registered_with(name: str, file: str) -> list[ast.stmt]:
+    """The functions at the top of that file that stand under `@name.register`."""
+    return [
+        statement
+        for statement in _at_the_top(ast.parse("".join(_lines(file))).body)
+        if any(ast.unparse(one).startswith(f"{name}.register") for one in getattr(statement, "decorator_list", ()))
+    ]
+
+
+def _at_the_top(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+    for statement in body:
+        yield statement
+        if isinstance(statement, ast.If | ast.Try | ast.With):
+            yield from _at_the_top([*getattr(statement, "orelse", ()), *statement.body])
 
 
 def _alone(lines: tuple[str, ...], known: Any) -> Any:
@@ -117,9 +159,9 @@ def _is_compiled_by_python(thing: Any) -> bool:
     return loader is None or type(loader).__module__.startswith(("importlib", "_frozen_importlib", "zipimport"))
 
 
-def is_constant(name: str, file: str) -> bool:
-    """Whether that name of a list, say, is one of a constant: in capitals, and nothing in the file changes it."""
-    return name.isupper() and name not in _changed_in(_lines(file))
+def is_changed(name: str, file: str) -> bool:
+    """Whether something in that file changes the list, say, that has this name."""
+    return name in _changed_in(_lines(file))
 
 
 def rebound_in(file: str) -> frozenset[str]:
@@ -144,7 +186,7 @@ def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
                 | ast.Call(func=ast.Attribute(value=owner, attr=("__setitem__" | "__delitem__")))
             ):
                 found.add(_last_name(owner))
-            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in CHANGING:
+            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in _CHANGING:
                 found.add(_last_name(owner))
     return frozenset(found)
 
@@ -160,7 +202,7 @@ def _lines(file: str) -> tuple[str, ...]:
     return tuple(linecache.getlines(file))
 
 
-def _spans(node: ast.ClassDef | ast.FunctionDef, line: int) -> bool:
+def _spans(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, line: int) -> bool:
     first = min([node.lineno, *[decorator.lineno for decorator in node.decorator_list]])
     return not line or first <= line <= (node.end_lineno or first)
 

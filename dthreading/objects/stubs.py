@@ -6,10 +6,11 @@ one value for each parameter. Python itself checks the arguments then, and says 
 from __future__ import annotations
 
 import functools
-import inspect
 from collections.abc import Callable
 from inspect import Parameter
 from typing import Any, Final
+
+from dthreading.wire.classes.marks import parameters_of
 
 __all__ = ["stub"]
 
@@ -25,11 +26,8 @@ def stub(function: Callable[..., Any], attribute: str, details: Any) -> Callable
         details: handed on.
 
     """
-    parameters = list(inspect.signature(function).parameters.values())
-    owner, *others = parameters
-    head = [owner.name]
-    separated = owner.kind is not Parameter.POSITIONAL_ONLY
-    starred = False
+    others = parameters_of(function)
+    head, separated, starred = ["__self__"], False, False
     for parameter in others:
         if not separated and parameter.kind is not Parameter.POSITIONAL_ONLY:
             head.append("/")
@@ -42,12 +40,13 @@ def stub(function: Callable[..., Any], attribute: str, details: Any) -> Callable
     if not separated:
         head.append("/")
     values = ", ".join(parameter.name for parameter in others)
-    text = f"def {function.__name__}({', '.join(head)}):\n return {owner.name}.{attribute}(__details__, [{values}])"
+    text = f"def stub({', '.join(head)}):\n return __self__.{attribute}(__details__, [{values}])"
     names: dict[str, Any] = {"__details__": details}
     exec(compile(text, f"<{function.__qualname__}>", "exec"), names)  # noqa: S102 - made of a signature
-    made: Any = names[function.__name__]
-    made.__defaults__ = function.__defaults__
-    made.__kwdefaults__ = function.__kwdefaults__
+    made: Any = names["stub"]
+    given = [one for one in others if one.default is not Parameter.empty]
+    made.__defaults__ = tuple([one.default for one in given if one.kind is not Parameter.KEYWORD_ONLY])
+    made.__kwdefaults__ = {one.name: one.default for one in given if one.kind is Parameter.KEYWORD_ONLY}
     functools.update_wrapper(made, function)
     result: Callable[..., Any] = made
     return result

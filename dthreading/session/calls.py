@@ -7,7 +7,7 @@ The table of manners says for each operation how it behaves, and in which row of
 from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
-from dthreading.wire.messages import Lifetime, Reply, Status
+from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
 __all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Target"]
 
@@ -188,6 +188,9 @@ class PendingCall:
         status = reply.status
         if status != _ERROR:
             self.target.known = True
+        elif self.withdrawn and self.manner is CALL_GUARDED and reply.value == WITHDRAWN:  # while a host had it
+            self.status, self.value, self.settled = Status.OK, False, True
+            return
         if status != _PARKED:
             self.status = status
             self.value = reply.value

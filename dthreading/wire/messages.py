@@ -194,6 +194,11 @@ class Withdraw(NamedTuple):
     undo: bool
 
 
+WITHDRAWN: Final = ("runtime", "withdrawn by its caller: it has not happened, or was undone", ())
+"""The answer that stands on a lane whose call was withdrawn and not answered by its object. Nobody waits for it but the
+client's own bookkeeping, and a caller that asked for the verdict of a call that no replica had seen."""
+
+
 class Acknowledge(NamedTuple):
     """These answers, pairs of (lane, number), have reached the client; items they carried are its own now.
 

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users' classes on the replicas: compiled so that they do the same on each of them, always end, and leave no half of a
-call behind.
+"""The host: a process beside the leader in which the methods of users' classes run, once, as plain Python.
 
-`space` is where they run. `rewriting` turns their text into calls of what the other files have: `budget` counts,
-`journal` notes the way back, `stores`, `operators`, `methods`, `library`, `text`, `chance` and `containers` are Python
-as such a class finds it. `rows` are its state as plain data.
+`process` is its shell, `host` its door, `messages` what goes through that. `loading` makes classes of a program, with
+the modules of `library`. `instance` runs one object's calls, by what `methods` knows of its class. `images` and
+`tables` turn its state into bytes; `former` takes over what machine version 2 has stored.
 """

@@ -1,362 +1,161 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Python's modules as a replicated class finds them: what `names.MODULES` lists, each so that it does the same on every
-replica and is paid for.
+"""The few modules that a class finds otherwise than in any program, so that what it keeps means the same in the next
+host: one clock for all, one hash of a text, counters that can be pickled.
 """
 
 from __future__ import annotations
 
-import abc
-import collections
-import collections.abc
-import contextlib
-import copy
-import dataclasses
+import builtins
 import datetime as dt
-import decimal
-import enum
-import fractions
-import functools
-import heapq
-import itertools
-import json
-import math
-import operator
-import string
-import typing
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+import importlib
+import sys
+from collections.abc import Callable, Iterable
+from types import ModuleType
+from typing import Any, Final, Self
 
-from dthreading.wire.classes.names import MODULES
-from replicas.classes.budget import TooMuch
-from replicas.classes.builtin import made
-from replicas.classes.chance import clocks, dice
-from replicas.classes.containers import FrozenSet, Set
-from replicas.classes.operators import power, too_long
+from dthreading.wire.classes import marks
 
-if TYPE_CHECKING:
-    from replicas.classes.ground import Ground
-    from replicas.classes.text import Text
+__all__ = ["Clock", "Count", "Cycle", "constant_copy", "stable_hash", "stand_ins"]
 
-__all__ = ["modules"]
-
-Names = dict[str, Any]
+_SHARED: Final = frozenset({list, dict, set, tuple})
 
 
-def modules(ground: Ground) -> dict[str, SimpleNamespace]:
-    """All of `names.MODULES`, but for the decorators."""
-    moment = ground.moment
-    date_time, date = clocks(moment, ground.text.dated)
-    own: dict[str, Names] = {
-        "bisect": _bisect(ground),
-        "collections": {"defaultdict": ground.default_dict, "namedtuple": _namedtuple},
-        "copy": _copies(ground),
-        "dataclasses": _dataclasses(ground),
-        "datetime": {"date": date, "datetime": date_time},
-        "functools": {"reduce": lambda function, items, /, *first: _reduce(ground, function, items, *first)},
-        "heapq": _heaps(ground),
-        "itertools": _itertools(ground),
-        "json": _json(ground),
-        "math": _math(ground),
-        "operator": {name: ground.operators[node] for name, node in _OPERATORS.items()},
-        "random": dice(moment, ground.journal, ground.budget),
-        "time": {
-            "time": lambda: moment.now_ms / 1000,
-            "monotonic": lambda: moment.now_ms / 1000,
-            "time_ns": lambda: moment.now_ms * 1_000_000,
-            "monotonic_ns": lambda: moment.now_ms * 1_000_000,
-        },
-        "typing": {"assert_never": _never(ground.text)},
-    }
-    return {
-        module: SimpleNamespace(
-            **{
-                name: own[module][name] if name in own.get(module, ()) else getattr(_PYTHONS[module], name)
-                for name in names
-            }
-        )
-        for module, names in MODULES.items()
-        if module in _PYTHONS or module in own
-    }
+class Clock:
+    """The time of day, but never earlier than it was, here or under a former leader.
+
+    Args:
+        own: the machine's.
+        slack_s: by so much a leader's time, which is rounded, may be ahead of that and mean the same.
+
+    """
+
+    def __init__(self, own: Callable[[], float], slack_s: float = 0.0) -> None:
+        self._own, self._slack_s = own, slack_s
+        self._ahead_s = self._last = 0.0
+
+    def told(self, now_ms: int) -> None:
+        """It is at least so late."""
+        self._ahead_s = max(self._ahead_s, now_ms / 1000 - self._own() - self._slack_s)
+
+    def time(self) -> float:
+        """As `time.time`."""
+        self._last = max(self._last, self._own() + self._ahead_s)
+        return self._last
+
+    def time_ns(self) -> int:
+        """As `time.time_ns`."""
+        return int(self.time() * 1e6) * 1000
 
 
-_PYTHONS: Final[dict[str, Any]] = {
-    "__future__": SimpleNamespace(annotations=None),
-    "abc": abc,
-    "collections": collections,
-    "collections.abc": collections.abc,
-    "contextlib": contextlib,
-    "dataclasses": dataclasses,
-    "datetime": dt,
-    "decimal": decimal,
-    "enum": enum,
-    "fractions": fractions,
-    "functools": functools,
-    "heapq": heapq,
-    "itertools": itertools,
-    "json": json,
-    "math": math,
-    "operator": operator,
-    "string": string,
-    "typing": typing,
-}
+class Count:
+    """`itertools.count`, which Python cannot pickle from 3.14 on."""
 
-_OPERATORS: Final = {
-    "add": "Add",
-    "and_": "BitAnd",
-    "mod": "Mod",
-    "mul": "Mult",
-    "or_": "BitOr",
-    "sub": "Sub",
-    "xor": "BitXor",
-}
+    def __init__(self, start: Any = 0, step: Any = 1) -> None:
+        self.next, self.step = start, step
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        found, self.next = self.next, self.next + self.step
+        return found
 
 
-def _reduce(ground: Ground, function: Any, items: Any, *first: Any) -> Any:
-    return functools.reduce(function, ground.budget.paid(items), *first)
+class Cycle:
+    """`itertools.cycle`, likewise."""
+
+    def __init__(self, iterable: Iterable[Any], /) -> None:
+        self.items, self.at = tuple(iterable), 0
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        if not self.items:
+            raise StopIteration
+        found, self.at = self.items[self.at], (self.at + 1) % len(self.items)
+        return found
 
 
-def _namedtuple(typename: str, field_names: Any, *, defaults: Any = None) -> type:
-    return collections.namedtuple(typename, field_names, defaults=defaults)  # noqa: PYI024
+def stand_ins(clock: Clock, *, dates: bool) -> dict[str, ModuleType]:
+    """Those modules, by name. `dates`: the clock is not the machine's, so `datetime.now()` has to ask it, too."""
+
+    def seconds() -> float:
+        return clock.time()
+
+    def nanoseconds() -> int:
+        return clock.time_ns()
+
+    def replicated(cls: Any = None, /, **_: Any) -> Any:
+        return replicated if cls is None else cls
+
+    clocks = ("time", "monotonic", "perf_counter")
+    objects = _like("dthreading.objects", marks.__name__, replicated=replicated)
+    queue = _like("dthreading.queue", "queue")
+    found = [
+        _like("time", "time", **dict.fromkeys(clocks, seconds), **{f"{name}_ns": nanoseconds for name in clocks}),
+        _like("itertools", "itertools", count=Count, cycle=Cycle),
+        _like("dthreading", "threading", objects=objects, queue=queue),  # nobody shares what is inside an object
+        objects,
+        queue,
+    ]
+    if dates:
+        found.append(_like("datetime", "datetime", **_dates(clock)))
+    return {module.__name__: module for module in found}
 
 
-def _bisect(ground: Ground) -> Names:
-    insert = ground.changes.insert
-
-    def insort(a: Any, x: Any, lo: int = 0, hi: int | None = None, *, key: Any = None) -> None:
-        insert(a, bisect_right(a, x if key is None else key(x), lo, hi, key=key), x)
-
-    def insort_left(a: Any, x: Any, lo: int = 0, hi: int | None = None, *, key: Any = None) -> None:
-        insert(a, bisect_left(a, x if key is None else key(x), lo, hi, key=key), x)
-
-    return {
-        "bisect": bisect_right, "bisect_left": bisect_left, "bisect_right": bisect_right,
-        "insort": insort, "insort_left": insort_left, "insort_right": insort,
-    }  # fmt: skip
+def _like(name: str, original: str, **instead: Any) -> ModuleType:
+    made = ModuleType(name)
+    vars(made).update(instead, __getattr__=lambda wanted: getattr(importlib.import_module(original), wanted))
+    return made
 
 
-def _heaps(ground: Ground) -> Names:
-    """The same heaps as Python's; of what changes on the way of one element only that is noted."""
-    note_element, paid = ground.note_element, ground.budget.paid
+def _dates(clock: Clock) -> dict[str, type]:
+    """Classes that make real dates, and ask that clock."""
 
-    def rise(heap: list[Any], at: int) -> None:
-        """An element at the end goes up to where it belongs."""
-        item = heap[at]
-        while at and item < heap[(at - 1) >> 1]:
-            note_element(heap, at)
-            heap[at] = heap[(at - 1) >> 1]
-            at = (at - 1) >> 1
-        note_element(heap, at)
-        heap[at] = item
+    class Standing(type):
+        def __instancecheck__(cls, value: object) -> bool:
+            return isinstance(value, cls.__base__) if cls in made else super().__instancecheck__(value)  # type: ignore[arg-type]
 
-    def sink(heap: list[Any]) -> None:
-        """The first one goes down to a leaf, always past the smaller child, and from there up: as CPython does it."""
-        item, at, size = heap[0], 0, len(heap)
-        while (child := 2 * at + 1) < size:
-            if child + 1 < size and not heap[child] < heap[child + 1]:
-                child += 1
-            note_element(heap, at)
-            heap[at] = heap[child]
-            at = child
-        note_element(heap, at)
-        heap[at] = item
-        rise(heap, at)
+    def standing(real: Any, **asking: Callable[..., Any]) -> type:
+        def new(cls: Any, *arguments: Any, **named: Any) -> Any:
+            return real.__new__(real if cls in made else cls, *arguments, **named)
 
-    def heappush(heap: Any, item: Any, /) -> None:
-        ground.changes.append(heap, item)
-        rise(heap, len(heap) - 1)
+        methods = {name: classmethod(function) for name, function in asking.items()}
+        return Standing(real.__name__, (real,), {"__new__": new, "__slots__": (), **methods})
 
-    def heappop(heap: Any, /) -> Any:
-        last = ground.changes.pop(heap)
-        return heapreplace(heap, last) if heap else last
+    def now(cls: Any, tz: Any = None) -> Any:
+        return cls.fromtimestamp(clock.time(), tz)
 
-    def heapreplace(heap: Any, item: Any, /) -> Any:
-        first = heap[0]
-        ground.stores.set_item(item, heap, 0)
-        sink(heap)
-        return first
+    def today(cls: Any) -> Any:
+        return cls.fromtimestamp(clock.time())
 
-    def heappushpop(heap: Any, item: Any, /) -> Any:
-        return heapreplace(heap, item) if heap and heap[0] < item else item
+    def utcnow(cls: Any) -> Any:
+        return now(cls, dt.UTC).replace(tzinfo=None)
 
-    def heapify(heap: Any, /) -> None:
-        ground.budget.charge(8 * len(heap))
-        ground.journal.note_whole(heap)
-        heapq.heapify(heap)
-
-    return {
-        "heapify": heapify, "heappop": heappop, "heappush": heappush, "heappushpop": heappushpop,
-        "heapreplace": heapreplace,
-        "nlargest": lambda n, iterable, key=None: heapq.nlargest(n, paid(iterable), key=key),
-        "nsmallest": lambda n, iterable, key=None: heapq.nsmallest(n, paid(iterable), key=key),
-    }  # fmt: skip
+    made = [standing(dt.datetime, now=now, today=today, utcnow=utcnow), standing(dt.date, today=today)]
+    return {cls.__name__: cls for cls in made}
 
 
-def _copies(ground: Ground) -> Names:
-    charge = ground.budget.charge
+def stable_hash(value: Any, /) -> int:
+    """`hash`, where Python salts that of a text for each process. Inside `__hash__` it has to be Python's own."""
+    return builtins.hash(value) if sys._getframe(1).f_code.co_name == "__hash__" else _hashed(value)  # noqa: SLF001
 
-    def shallow(value: Any) -> Any:
-        if hasattr(value, "__len__"):
-            charge(len(value))
-        if type(value) in ground.own:
-            made = object.__new__(type(value))
-            made.__dict__.update(value.__dict__)
-            return made
-        return copy.copy(value) if not hasattr(value, "copy") else value.copy()
 
-    def deep(value: Any, memo: dict[int, Any] | None = None) -> Any:
-        memo = {} if memo is None else memo
-        kind = type(value)
-        if id(value) in memo:
-            return memo[id(value)]
-        if len(memo) % 64 == 0:
-            charge(64 * 64)
-        if kind in {tuple, FrozenSet}:
-            return kind([deep(item, memo) for item in value])
-        if kind in ground.own or kind in {list, Set, collections.deque} or kind in ground.mappings:
-            made = memo[id(value)] = shallow(value)
-            _deepen(made, lambda item: deep(item, memo))
-            return made
+def _hashed(value: Any) -> int:
+    if type(value) is str or type(value) is bytes:
+        from hashlib import blake2b  # noqa: PLC0415 - few ask
+
+        data = value.encode() if isinstance(value, str) else value
+        return int.from_bytes(blake2b(data, digest_size=7).digest(), "big")
+    return hash(tuple(map(_hashed, value)) if type(value) is tuple else value)
+
+
+def constant_copy(value: Any) -> Any:
+    """What a method gets of a constant list, dict or set."""
+    kind = type(value)
+    if kind not in _SHARED:
         return value
-
-    return {"copy": shallow, "deepcopy": deep}
-
-
-def _deepen(made: Any, deep: Callable[[Any], Any]) -> None:
-    """Puts copies in the place of all that is in a copy."""
-    if isinstance(made, list | collections.deque):
-        items = [deep(item) for item in made]
-        made.clear()
-        made.extend(items)
-    elif not isinstance(made, Set):
-        held = made if isinstance(made, dict) else made.__dict__
-        for key in held:
-            held[key] = deep(held[key])
-
-
-def _dataclasses(ground: Ground) -> Names:
-    text, paid = ground.text, ground.budget.charge
-
-    def dataclass(
-        cls: Any = None, /, *, repr: bool = True, slots: bool = False, weakref_slot: bool = False, **how: Any
-    ) -> Any:
-        del slots, weakref_slot  # they say how it lies in memory
-
-        def made(cls: type) -> type:
-            shown = repr and "__repr__" not in vars(cls)
-            cls = dataclasses.dataclass(repr=False, **how)(cls)
-            if shown:
-                setattr(cls, "__repr__", _shown_by(text))  # noqa: B010 - no type checker believes in it otherwise
-            return cls
-
-        return made if cls is None else made(cls)
-
-    def asdict(obj: Any, *, dict_factory: Any = dict) -> Any:
-        paid(4096)
-        return dataclasses.asdict(obj, dict_factory=dict_factory)
-
-    return {"dataclass": dataclass, "asdict": asdict}
-
-
-def _never(text: Text) -> Callable[[Any], Any]:
-    def assert_never(arg: Any, /) -> Any:
-        raise AssertionError(f"Expected code to be unreachable, but got: {text.shown(arg)}")
-
-    return assert_never
-
-
-def _shown_by(text: Text) -> Callable[[Any], str]:
-    def shown(self: Any) -> str:
-        return text.of_fields(self)
-
-    return shown
-
-
-def _itertools(ground: Ground) -> Names:
-    """Those that make far more than they are given: each of theirs is a step."""
-
-    def counted(function: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda *arguments, **named: itertools.compress(function(*arguments, **named), ground.budget.steps)
-
-    names = ("combinations", "combinations_with_replacement", "permutations", "product")
-    return {**{name: counted(getattr(itertools, name)) for name in names}, **ground.endless}
-
-
-def _json(ground: Ground) -> Names:
-    def dumps(
-        obj: Any, *, indent: int | None = None, sort_keys: bool = False, ensure_ascii: bool = True,
-        separators: Any = None, default: Any = None,
-    ) -> str:  # fmt: skip
-        found = json.dumps(
-            obj, indent=indent, sort_keys=sort_keys, ensure_ascii=ensure_ascii, separators=separators,
-            default=ground.text.of if default is str else default,
-        )  # fmt: skip
-        ground.budget.size(len(found))
-        return found
-
-    def loads(s: str | bytes) -> Any:
-        ground.budget.size(len(s))
-        return json.loads(s, parse_int=lambda digits: made(ground)(int, digits))
-
-    return {"dumps": dumps, "loads": loads}
-
-
-def _math(ground: Ground) -> Names:
-    precise = decimal.Context(prec=40)
-
-    def exactly(function: Callable[[decimal.Decimal], decimal.Decimal]) -> Callable[[Any], float]:
-        """Decimal's are rightly rounded by their definition; the C library's differ between machines."""
-
-        def found(x: Any, /) -> float:
-            if isinstance(x, float) and not math.isfinite(x):
-                return math.exp(x) if function == precise.exp else math.log(x)
-            if function != precise.exp and x <= 0:
-                raise ValueError("the logarithm of a number that is not above 0")
-            result = float(function(decimal.Decimal(x)))
-            if math.isinf(result):
-                raise OverflowError("too large for a float")
-            return result
-
-        return found
-
-    log, log10 = exactly(precise.ln), exactly(precise.log10)
-
-    def logarithm(x: Any, base: Any = None, /) -> float:
-        if base is None:
-            return log(x)
-        if min(x, base) <= 0 or not math.isfinite(x) or not math.isfinite(base):
-            return log(x) / log(base)
-        return float(precise.divide(precise.ln(decimal.Decimal(x)), precise.ln(decimal.Decimal(base))))
-
-    def length(*parts: Any) -> float:
-        """`hypot`, rightly rounded: as Python has it on nearly all machines."""
-        sizes = list(map(float, parts))
-        if not all(map(math.isfinite, sizes)):
-            return math.hypot(*sizes)
-        squares = [precise.multiply(*[decimal.Decimal(size)] * 2) for size in sizes]
-        return float(precise.sqrt(functools.reduce(precise.add, squares, decimal.Decimal(0))))
-
-    def distance(p: Any, q: Any, /) -> float:
-        return length(*[float(a) - float(b) for a, b in zip(ground.budget.paid(p), ground.budget.paid(q), strict=True)])
-
-    def growing(function: Callable[..., int]) -> Callable[..., int]:
-        """What makes large ints of small ones: so small that the result can be had at once, or refused."""
-
-        def found(*arguments: int) -> int:
-            if any(abs(argument) > 10_000 for argument in arguments):
-                raise TooMuch(f"{function.__name__}() of more than 10000")
-            result = function(*arguments)
-            too_long(result.bit_length())
-            return result
-
-        return found
-
-    return {
-        "comb": growing(math.comb), "dist": distance, "exp": exactly(precise.exp),
-        "factorial": growing(math.factorial), "hypot": length, "log": logarithm,
-        "log10": log10, "log2": lambda x: logarithm(x, 2), "lcm": growing(math.lcm), "perm": growing(math.perm),
-        "pow": lambda x, y, /: power(float(x), float(y)),
-        "fsum": lambda seq, /: math.fsum(ground.budget.paid(seq)),
-        "prod": lambda items, /, *, start=1: _reduce(ground, ground.operators["Mult"], items, start),
-    }  # fmt: skip
+    if _SHARED.isdisjoint(map(type, value.values() if kind is dict else value)):
+        return kind(value)
+    return {key: constant_copy(one) for key, one in value.items()} if kind is dict else kind(map(constant_copy, value))

@@ -252,6 +252,7 @@ class _Service:
             genesis=admission.genesis,
             seeds=admission.seeds,
             wall=lambda: time.time_ns() // 1_000_000,
+            upgrades=True,
         )
         core.lives_in(home(), contained)
         durable = self._storage.recovered.durable

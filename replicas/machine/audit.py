@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = ["FORM", "HEAD", "PART_BYTES", "Inventory", "Round", "digests"]
 
-FORM: Final = 1
+FORM: Final = 2
 """Raised whenever an image changes its shape: replicas whose forms differ are not compared, or the first of them to be
 upgraded would be taken for the one that is wrong."""
 

@@ -8,8 +8,8 @@ answer of a parked call comes out of some later entry, in the same transition th
 from __future__ import annotations
 
 from dthreading.wire import messages
-from dthreading.wire.messages import Call, Ended, Reply, Status, Withdraw
-from replicas.machine.sessions import WITHDRAWN, Lane, Session, parked, refused
+from dthreading.wire.messages import WITHDRAWN, Call, Ended, Reply, Status, Withdraw
+from replicas.machine.sessions import Lane, Session, parked, refused
 from replicas.machine.state import State
 from replicas.objects.base import PARKED, Caller, Operation, Refused, Replicated
 from replicas.objects.registry import GONE
@@ -37,7 +37,7 @@ class Calls(State):
         if reply is not None:
             lane.settle(reply, target, operation)
             self._effects.replies.append((session.id, reply))
-        elif call.tell and lane.waiter is not None:
+        elif call.tell and lane.waiter is not None and lane.waiter.owner.tells_parked:
             self._say(session.id, parked(call.lane, call.number))
 
     def _new_number(self, session: Session, number_of_lane: int, number: int) -> Lane | None:

@@ -8,17 +8,13 @@ one is a copy of something whose caller has moved on. Nothing here decides; the 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from dthreading.wire.messages import Reply, Status
 from replicas.objects.base import Operation, Refused, Replicated
 from replicas.objects.waiting import Waiter
 
-__all__ = ["WITHDRAWN", "Lane", "Session", "Sessions", "parked", "refused"]
-
-WITHDRAWN: Final = ("runtime", "withdrawn by its caller: it has not happened, or was undone", ())
-"""The answer that stands on a lane whose call was withdrawn and not answered by its object. Nobody waits for it but the
-client's own bookkeeping, and a caller that asked for the verdict of a call that no replica had seen."""
+__all__ = ["Lane", "Session", "Sessions", "parked", "refused"]
 
 
 def refused(lane: int, number: int, refusal: Refused) -> Reply:

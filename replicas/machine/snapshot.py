@@ -108,6 +108,13 @@ class SnapshotWriter:
         if self._unsaved_objects.pop(saved.number, None) is not None:
             self._images[-saved.number] = image_of_object(saved)
 
+    def save_all(self) -> None:
+        """All are."""
+        for session in self._sessions.values():
+            self.save_session(session)
+        for saved in self._objects.values():
+            self.save_object(saved)
+
     def step(self, budget: int) -> bytes:
         """The next slice, of about `budget` bytes or what takes as long; b"" when all is written."""
         chunks: list[bytes] = []

@@ -13,6 +13,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.condition import Condition
 from replicas.objects.custom import Custom
 from replicas.objects.event import Event
+from replicas.objects.limits import CLASSES_SINCE
 from replicas.objects.lock import Lock, RLock
 from replicas.objects.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
 from replicas.objects.semaphore import BoundedSemaphore, Semaphore
@@ -26,7 +27,7 @@ _CLASSES: Final[tuple[type[Replicated], ...]] = (
 
 KINDS: Final = {cls.kind: cls for cls in _CLASSES}
 
-SINCE: Final = {Custom.kind: 2}
+SINCE: Final = {Custom.kind: CLASSES_SINCE}
 """From which machine version on a kind is known, where it was not always."""
 
 OPERATION_NAMES: Final = frozenset(name for cls in _CLASSES for name in cls.operations)

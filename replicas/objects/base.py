@@ -58,7 +58,7 @@ from replicas.objects.usage import NOWHERE, Usage
 from replicas.objects.waiting import Waiter, WaitQueue
 
 if TYPE_CHECKING:
-    from replicas.classes.catalogue import Catalogue
+    from replicas.objects.catalogue import Catalogue
     from replicas.objects.limits import Limits
 
 __all__ = ["PARKED", "Caller", "Host", "Operation", "Refused", "Replicated", "operation"]
@@ -108,6 +108,10 @@ class Host(Protocol):
     """Those that users have written."""
     now_ms: int
     """The time that the log has told last, since 1970."""
+    applied: int
+    """The slot that is being applied."""
+    timed: dict[int, Any]
+    """By number, the objects that are to hear of each `Tick`."""
 
     def next_fence(self) -> int:
         """The next value of the one fence counter: greater than every fence ever taken."""
@@ -148,11 +152,11 @@ class Host(Protocol):
     def find(self, namespace: str, name: str) -> Replicated | None:
         """The object of that name, if it exists."""
 
-    def tell_moment(self, running: Replicated, session: int) -> None:
-        """What a user's class hears of the time, of chance and of who calls, from here on. Session 0: nobody calls."""
+    def tell_parked(self, waiter: Waiter) -> None:
+        """Its caller hears that it waits."""
 
-    def alarm(self, waking: Replicated, due_ms: int | None) -> None:
-        """Its `ring` is to be called at that time, and no other."""
+    def tell_leader(self, concerned: Replicated, word: int, about: Any) -> None:
+        """Something has happened that the host of a user's object is to hear of."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,10 +286,8 @@ class Replicated:
     operations: ClassVar[dict[str, Operation]] = {}
     stored: Mapping[int, int] = {}
     """The bytes that it has added to `usage`, by the session that has put them."""
-    is_settled = True
-    """Whether its reads can be answered from the state as it is."""
-    answers: dict[tuple[Any, ...], Any] = {}  # noqa: RUF012 - a class that keeps some has its own
-    """What reads were answered since it has changed last, by their arguments."""
+    tells_parked = True
+    """Whether a call that parks here is known to have to wait."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -337,9 +339,8 @@ class Replicated:
     def named(self) -> None:
         """It was just made, and has its name and namespace by now. Raises Refused where it cannot be had."""
 
-    def ring(self) -> None:
-        """The time has come that it has given to `Host.alarm`."""
-        raise NotImplementedError
+    def dropped(self) -> None:
+        """It is no more."""
 
     def restored(self) -> None:
         """All of it, and all else that a snapshot holds, is there."""

@@ -188,7 +188,7 @@ class Registry:
         for session in tuple(dropped.holders()):
             self._host.unstake(session, dropped)
         dropped.fault = GONE
-        self._host.alarm(dropped, None)
+        dropped.dropped()
         del self.objects[dropped.namespace, dropped.name]
         del self.numbers[dropped.number]
         self._discount(dropped)

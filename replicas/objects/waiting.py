@@ -86,6 +86,11 @@ class WaitQueue:
     def __reversed__(self) -> Iterator[Waiter]:
         return reversed(self._line.values() if self._line is not None else ())
 
+    def find(self, session: int, lane: int, number: int) -> Waiter | None:
+        """That call, if it stands here."""
+        waiter = self._line.get((session, lane)) if self._line else None
+        return waiter if waiter is not None and waiter.number == number else None
+
     def park(self, waiter: Waiter) -> None:
         """To the end of the line."""
         assert waiter.queue is None, "a waiter stands in one queue"

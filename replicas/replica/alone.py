@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["accepted", "called", "catch_up", "lined_up", "proposed", "synced", "wait"]
 
-_CHANGES: Final = frozenset(OPERATION_NAMES) - frozenset(READ_NAMES)
+_CHANGES: Final = frozenset(OPERATION_NAMES) - frozenset(READ_NAMES) - {"call"}  # that one goes to a host first
 
 
 def called(core: Replica, connection: int, call: Call, body: bytes) -> Said | None:
@@ -40,7 +40,7 @@ def called(core: Replica, connection: int, call: Call, body: bytes) -> Said | No
         return None
     if call.operation not in _CHANGES or len(call.arguments) > ARGUMENTS_MAX or body in hosting._pending:
         return None
-    if core._leadership is None or core.machine.classes.definitions:
+    if core._leadership is None:
         return None
     if core._leadership.sparing.spared and core._leadership.sparing.in_the_way_of(call):
         return None
@@ -59,7 +59,7 @@ def lined_up(core: Replica) -> Said | None:
         return None
     if core._leadership is None or core._leadership.due or core._members.due or core._forwarding.due:
         return None
-    if core._cutting.busy or core._auditing.busy or core.machine.moving or not core._output.is_empty:
+    if core._cutting.busy or core._auditing.busy or not core._output.is_empty:
         return None
     said = core.paxos.propose_alone(*values)
     if said is not None:
@@ -80,9 +80,7 @@ def accepted(core: Replica, source: int, message: Accepted) -> list[tuple[int, T
     replies = output.to_clients
     if entries:
         assert core._leadership is not None
-        alarms = core.machine.alarms  # where a class sets another, the shell needs a turn to look when to wake up
-        alarm_ms = alarms.next_ms
-        if _apply(core, entries) and not core._leadership.due and alarms.next_ms == alarm_ms:
+        if _apply(core, entries) and not core._leadership.due:
             output.to_clients = []
             return replies
         core._leapt = core.disturbed = True

@@ -23,6 +23,7 @@ from replicas.replica.defining import Defining
 from replicas.replica.messages import Ask, Learning, Told, codec
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.requests import PREFIX, Requests, refuse, wait
+from replicas.replica.upgrading import KNOWS, Upgrading
 
 __all__ = ["Membership"]
 
@@ -59,6 +60,7 @@ class Membership:
         self._genesis = genesis
         self._submit = submit
         self.acquaintance = Acquaintance(paxos, machine, seeds)
+        self.upgrading = Upgrading(paxos, submit)
         self._requests: Requests | None = None  # while this replica leads
         self._changing: Changing | None = None  # likewise
         self._asked: dict[int, tuple[int, int]] = {}  # number -> (connection, number there) of questions passed on
@@ -120,6 +122,8 @@ class Membership:
     def said(self, source: int, message: Ask | Told | Learning, now_ms: int, output: ReplicaOutput) -> None:
         """Another replica says something about members."""
         match message:
+            case Ask() if message.question == KNOWS:
+                self.upgrading.heard(source, message)
             case Ask(number=number, question=question, arguments=arguments):
                 told = Told(number, self._answer(question, arguments, now_ms))
                 if len(codec.encode(told)) > FRAME_BYTES_MAX:
@@ -144,7 +148,7 @@ class Membership:
 
     def _decide(self, requests: Requests, question: str, arguments: tuple[Any, ...], now_ms: int) -> dict[str, Any]:
         if question.startswith(defining.PREFIX):
-            return Defining(self._paxos, self._machine, self._submit).answer(question, arguments)
+            return Defining(self._machine, self.upgrading, self._submit).answer(question, arguments)
         return requests.answer(question, arguments, now_ms)
 
     # --- as time goes by

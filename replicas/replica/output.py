@@ -84,6 +84,8 @@ class ReplicaOutput:
     processes: dict[int, int]
     """Sessions whose processes run on this machine, by their numbers: when one ends, `Replica.process_ended` is to be
     called. 0: not any more."""
+    to_hosts: list[tuple[int, tuple[Any, ...] | None]]
+    """(host, message), before anything is written: see `Running`."""
     notices: list[str]
     """For the log: what an operator would like to know."""
     verdict: str = ""
@@ -116,6 +118,7 @@ class ReplicaOutput:
             return False
         return self.is_plain or not (
             self.processes
+            or self.to_hosts
             or self.hang_up
             or self.snapshot
             or self.notices
@@ -126,4 +129,6 @@ class ReplicaOutput:
 
 
 _USUAL: Final = len(ReplicaOutput().__dict__)
-_RARE: Final[dict[str, type]] = {"hang_up": list, "faults": list, "snapshot": list, "notices": list, "processes": dict}
+_RARE: Final[dict[str, type]] = {
+    "hang_up": list, "faults": list, "snapshot": list, "notices": list, "processes": dict, "to_hosts": list,
+}  # fmt: skip

@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Answer, Query
 from replicas.machine.core import Machine
+from replicas.objects.base import Replicated
 from replicas.objects.limits import MACHINE_VERSION
 from replicas.paxos.core import Paxos
 from replicas.paxos.types import Role
@@ -15,7 +17,7 @@ from replicas.replica.ages import Ages
 from replicas.replica.hosting import Hosting
 from replicas.replica.leadership import Leadership
 
-__all__ = ["Observer", "answer", "role_of", "status"]
+__all__ = ["Observer", "add_slow", "answer", "role_of", "status"]
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
 
@@ -56,6 +58,14 @@ def answer(machine: Machine, query: Query) -> Answer:
     except (KeyError, TypeError):
         arguments = len(query.arguments)
         raise ProtocolError(f"no question {query.question!r} with {arguments} arguments is known") from None
+
+
+def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str, float]]) -> None:
+    """Adds to what `sight` says of objects which of their methods take long."""
+    running = {(known.namespace, known.name): {"method": method, "for_s": seconds} for known, method, seconds in slow}
+    for shown in objects:
+        if (place := (shown["namespace"], shown["name"])) in running:
+            shown["running"] = running[place]
 
 
 class Observer:

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two objects of one class, side by side: a plain one, as Python has it, and one on a replica. For tests; no group."""
+"""Objects of users' classes for tests: a state with a leader's part and hosts at hand, and a plain twin. No I/O."""
 
 from __future__ import annotations
 
-import builtins
 import importlib.util
 import itertools
 import sys
@@ -11,13 +10,19 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from dthreading.objects import marks
-from dthreading.objects.packing import Packed, pack
+from dthreading.objects.packing import pack
+from dthreading.testing.local.hosting import Hosting
+from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
-from replicas.classes.catalogue import Catalogue, Definition
-from replicas.classes.outcome import Waits
+from dthreading.wire.classes.marks import parameters_of
+from replicas.classes.methods import Method
+from replicas.machine import commands
+from replicas.machine.core import Effects, Machine
+from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.paxos.types import Configuration, EntryKind, Member
+from tests.machine.harness import Bench, Handle
 
-NOW_MS = 1_700_000_000_000
+NOW_S = 1_700_000_000.0
 
 _numbers = itertools.count(1)
 
@@ -36,62 +41,92 @@ def module_of(text: str, folder: Path) -> Any:
     return module
 
 
-class Replica:
-    """One object of a class, as a replica has it; asked in the words of callers."""
+class Led(Bench):
+    """A state whose leader runs what each entry brings, unless `holds`."""
 
-    def __init__(self, cls: type, *arguments: Any, packed: Packed | None = None, **named: Any) -> None:
-        self.packed = packed or pack(cls)
-        self.data = Data(self.packed.classes)
-        self.catalogue = Catalogue()
-        self.definition = Definition("", 1, self.packed.program.encode(), self.catalogue.space)
-        self.entry = 0
-        self.begin()
-        made = self.definition.made.new(self.data.dumps([list(arguments), named]))
-        if isinstance(made, tuple):
-            raise self.error(made)
-        self.instance = made
+    def __init__(self) -> None:
+        settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+        super().__init__(Machine(Configuration("test", 1, (Member(1, "r1", b"1"),), settings)))
+        self.now_s, self.holds, self.name = NOW_S, False, ""
+        self.data = Data({})
+        self._ballots = itertools.count(1)
+        self._lead()
 
-    def begin(self, caller: str = "") -> None:
-        self.entry += 1
-        self.catalogue.space.moment.begin(NOW_MS, caller, (self.entry,))
+    def _lead(self) -> None:
+        self._hosting: Hosting | None = None
+        self.leads(next(self._ballots))
+        self._hosting = Hosting(self.machine, lambda: self.now_s, self._apply)
+        self.go_on()
 
-    def call(self, name: str, *arguments: Any, caller: str = "") -> Any:
-        """What the caller gets: a value, or the exception raised. A `Waits` where it would wait."""
-        self.begin(caller)
-        method = self.instance.method(name)
-        values = method.values(tuple(self.instance.read(self.data.dumps(list(arguments)))), {})
-        how = self.instance.look if method.reads and method.guard is None else self.instance.call
-        return self.outcome(how(method, values))
+    def _apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
+        effects = super().apply(value, kind)
+        if self._hosting is not None:
+            self._hosting.applied(effects)
+        return effects
 
-    def outcome(self, outcome: Any) -> Any:
-        if type(outcome) is bytes:
-            return self.data.loads(outcome)
-        if isinstance(outcome, Waits) or outcome is True:
-            return outcome
-        raise self.error(outcome)
+    def apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
+        effects = self._apply(value, kind)
+        self.go_on()
+        return effects
 
-    def error(self, outcome: Any) -> Exception:
-        name, details, _, line = outcome
-        cls = self.packed.classes.get(name) or getattr(builtins, name)
-        arguments, held = self.data.loads(details)
-        error: Exception = cls.__new__(cls, *arguments)
-        error.args = tuple(arguments)
-        error.__dict__.update(held)
-        error.add_note(f"line {line}")
-        return error
-
-    def state(self) -> Any:
-        """A plain object with the same state."""
-        return self.data.loads(self.instance.write(self.instance.me))
-
-    def rows(self) -> list[Any]:
-        return list(self.instance.rows())
+    def go_on(self, seconds: float = 0) -> None:
+        """So much later."""
+        self.now_s += seconds
+        if self._hosting is not None and not self.holds:
+            self._hosting.go_on()
 
     def again(self) -> None:
-        """It comes back from its rows, as from a snapshot."""
-        rows = self.rows()
-        self.instance = self.definition.made.restore(rows)
-        assert self.rows() == rows
+        """Another replica leads, from a snapshot, with new hosts."""
+        whole = self.machine.dump()
+        self.machine = Machine.restore([whole])
+        assert self.machine.dump() == whole
+        self._lead()
+
+    def bring(self, cls: type, version: int = 1) -> None:
+        """Each class that is brought is another text of the first."""
+        packed = pack(cls)
+        self.name = self.name or packed.program.name
+        module = self.name.rpartition(".")[0]
+        parts = [
+            part._replace(module=module) if part.module == cls.__module__ else part for part in packed.program.parts
+        ]
+        program = packed.program._replace(name=self.name, parts=tuple(parts))
+        self.data = Data(packed.classes)
+        self.do(commands.Define("n", version, program.encode(), replaces=True))
+
+    def attach(self, *arguments: Any, name: str = "it") -> Handle:
+        """A new client's."""
+        return self.open().attach("Object", name, self.name, self.data.dumps([[*arguments], {}]))
+
+    def say(self, handle: Handle, method: str, *values: Any) -> Any:
+        """What a call returns or raises."""
+        return self.result(handle.call(method, self.data.dumps([*values])))
+
+    def result(self, answer: Any) -> Any:
+        if type(answer) is tuple:
+            raise self.data.loads_error(*answer[:2])
+        return self.data.loads(answer) if type(answer) is bytes else answer
+
+    def logged_since(self, count: int) -> int:
+        """The bytes of all entries but so many."""
+        return sum(len(entry.value) for entry in self.log[count:])
+
+
+class Replica(Led):
+    """One object of a class, as a group has it; asked in the words of callers."""
+
+    def __init__(self, cls: type, *arguments: Any) -> None:
+        super().__init__()
+        self._cls = cls
+        self.bring(cls)
+        self.handle = self.attach(*arguments)
+
+    def call(self, name: str, *arguments: Any) -> Any:
+        """What the caller gets: a value, or the exception raised."""
+        function = getattr(self._cls, name)
+        function = getattr(function, "fget", function)
+        values = Method(name, function).values(arguments, {}) if parameters_of(function) else []
+        return self.say(self.handle, name, *values)
 
 
 class Plain:

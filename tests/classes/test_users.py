@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import importlib
 import os
-import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -215,12 +214,9 @@ class Bells:
 
 def test_what_is_due_at_one_time_is_done_one_after_the_other(tmp_path: Path) -> None:
     """A method that does one thing a time is called again, though the next is due at the same moment."""
-    with local.group() as group:
+    with local.group():
         bells = module_of(BELLS, tmp_path).Bells(1.0, 1.0, 2.0)
-        assert bells.count == 0
-        for _ in range(3):
-            group.tell_time()
-        assert bells.count == 3
+        until(lambda: bells.count == 3)
 
 
 GATE = """
@@ -391,7 +387,7 @@ class Watch:
 
 
 def test_a_read_is_answered_as_things_are(tmp_path: Path) -> None:
-    """The replica keeps the answer, until the object changes; and none that rests on the time."""
+    """Also one that rests on the time."""
     with local.group() as group:
         watch = module_of(WATCH, tmp_path).Watch()
         assert (watch.since(), watch.since(), watch.since(2)) == (0, 0, -2)
@@ -531,9 +527,7 @@ def test_what_annotations_name_and_marks_can_be_sent(tmp_path: Path, monkeypatch
             office.take()
         assert error.value.args == (True, False)
         for thing in (post.Card(UUID(int=8)), post.Courier()):
-            with pytest.raises(
-                TypeError, match="is no plain data, nor of a class that the replicated one uses or names"
-            ):
+            with pytest.raises(TypeError, match="is no plain data, nor of a class that the replicated one uses or"):
                 office.give(thing)
         assert not group.faults
 
@@ -594,59 +588,6 @@ def test_functions_that_others_have_made_do_what_they_do_in_plain_python(tmp_pat
         assert cls().sum(1) == ["in", 10, "out"] == plain_class(cls)().sum(1)
 
 
-FACTORIES = """
-import functools
-from dthreading.objects import replicated
-
-def twice(function):
-    def inner(n): return 2 * function(n)
-    return inner
-
-@twice
-def bare(n): return n
-
-@functools.cache
-def cached(n): return n
-
-def adding(k):
-    def add(n): return n + k
-    return add
-
-add_one, add_two, k, rate = adding(1), adding(2), 3, 1
-def set_rate(n):
-    global rate
-    rate = n
-
-@replicated
-class A:
-    def f(self): return {}
-"""
-
-
-@pytest.mark.parametrize(
-    ("body", "line", "why"),
-    [
-        (
-            "rate",
-            26,
-            "rate, which A uses, is set by a `global`, of which the group does not hear: pass it as an argument",
-        ),
-        ("bare(1)", 10, "bare() stands under a decorator that hides it: put @functools.wraps above what that returns"),
-        ("cached(1)", 12, "functools.cache cannot be used in a replicated class: it remembers things that are not on"),
-        (
-            "add_one(1) + add_two(1)",
-            16,
-            "add uses k, which means something else in another text: pass it as an argument",
-        ),
-        ("add_one(1) + k", 26, "A uses k, which means something else in another text: pass it as an argument"),
-    ],
-)
-def test_functions_that_cannot_be_told_apart_are_refused(body: str, line: int, why: str, tmp_path: Path) -> None:
-    """They had done something else on the replicas than in plain Python."""
-    with pytest.raises(TypeError, match=re.escape(f".py:{line}: {why}")):
-        module_of(FACTORIES.format(body), tmp_path)
-
-
 SHELF = """
 from collections.abc import MutableMapping
 from dthreading.objects import replicated
@@ -666,98 +607,70 @@ class Shelf(MutableMapping):
 
 
 def test_views_of_dicts_are_lists_on_their_way(tmp_path: Path) -> None:
-    """Both ways; but none is kept, for it would change with its dict on those replicas alone that never restart."""
+    """Both ways; but none can be kept."""
     with local.group() as group:
         shelf = module_of(SHELF, tmp_path).Shelf()
         mine = {"a": 1, "b": 2}
         assert shelf.add(mine.items(), mine.keys()) == ["a", "b"]
         assert (shelf.names(), dict(shelf), shelf.items()) == (["a", "b"], mine, [("a", 1), ("b", 2)])
-        with pytest.raises(TypeError, match="a dict_keys cannot be kept"):
+        with pytest.raises(TypeError, match=r"self\.names_of cannot be kept"):
             shelf.keep()
-        assert not group.faults
-
-
-FAILURES = """
-from dthreading.objects import replicated
-
-class Failure(Exception):
-    def __init__(self, why): super().__init__(why); self.why = why
-
-@replicated
-class Failures:
-    def __init__(self): self.last = None
-    def keep(self): self.last = Failure("full")
-    def give(self): return Failure("full")
-    def note(self):
-        try: raise Failure("full")
-        except Failure as error: self.last = error.why
-        return self.last
-"""
-
-
-def test_an_error_is_raised_and_neither_kept_nor_returned(tmp_path: Path) -> None:
-    """Nobody could make it again from a snapshot, or from an answer."""
-    with local.group() as group:
-        failures = module_of(FAILURES, tmp_path).Failures()
-        with pytest.raises(TypeError, match="a Failure cannot be kept: the state of a replicated object is data"):
-            failures.keep()
-        with pytest.raises(TypeError, match="a Failure is no plain data"):
-            failures.give()
-        assert failures.note() == "full"
         assert not group.faults
 
 
 @pytest.mark.parametrize("base", ["dict", "list", "set", "int", "str", "Decimal", "datetime", "deque"])
 def test_a_class_that_is_made_of_data_is_refused(base: str, tmp_path: Path) -> None:
-    """Of an instance the group keeps the attributes: a replica that came back had lost all else, or could not begin."""
+    """Its callers would have a proxy without what makes it one."""
     head = "from collections import deque; from datetime import datetime; from decimal import Decimal\n"
-    head += f"from dthreading.objects import replicated\nclass Row({base}): pass\n"
-    for body in (f"class A({base}):\n    pass\n", "class A:\n    def f(self): return Row\n"):
-        with pytest.raises(TypeError, match=rf"py:\d+: (A|Row) is a kind of {base}, .* keep one on self"):
-            module_of(f"{head}@replicated\n{body}", tmp_path)
+    with pytest.raises(TypeError, match=rf"A is a kind of {base}, .* keep one on self"):
+        module_of(f"{head}from dthreading.objects import replicated\n@replicated\nclass A({base}): pass\n", tmp_path)
 
 
 REFUSED = {
-    "def f(self): print('x')": "print() cannot be used in a replicated class: a method runs on the replicas",
-    "def f(self): log.info('x')": "log, which A uses, is a Logger: a method runs on every replica: log where",
-    "def f(self): return kept": "kept, which A uses, is a dict, which could change without the group: keep it on self,",
-    "def f(self): DONE[1] = 2": "DONE, which A uses, is a dict, which could change without the group: keep it on self",
-    "def f(self): return threading.Lock()": "threading cannot be used in a replicated class: calls of one object never",
-    "def f(self): time.sleep(1)": "time.sleep cannot be used in a replicated class: nobody could call the object",
-    "def f(self, x=[]): return x": "a default of f() is a list that all calls would share: use None",
-    "items = []\ndef f(self): return self.items": "A.items is a list that all its objects would share",
+    "def f(self): kept[1] = 2": "kept, which A uses, is a dict that changes, which the group does not keep: keep it on",
+    "def f(self): DONE[1] = 2": "DONE, which A uses, is a dict that changes, which the group does not keep: keep it on",
+    "def f(self): return next(NUMBERS)": "NUMBERS, which A uses, is a count that changes, which the group does not",
+    "def f(self):\n    global kept": "kept is a global, which the group does not keep: keep it on self",
+    "items = []\ndef f(self): self.items.append(1)": "A.items is a list that all its objects would share",
     "ITEMS = []\ndef f(self): self.ITEMS.append(1)": "A.ITEMS is a list that all its objects would share",
-    "def f(self): return self.__dict__": "__dict__ cannot be used in a replicated class: name the attributes",
-    "@functools.cached_property\ndef f(self): return 1": "functools.cached_property cannot be used in a replicated",
-    "def f(self, x): return datetime.strptime(x, '%d')": "strptime() cannot be used in a replicated class: pass a date",
+    "@counted\ndef f(self): pass": "f() changes the variable count around it, which the group does not keep",
     "@when(lambda self, b: b)\ndef f(self, a): pass": "the guard of f() asks for 'b', and the method's arguments",
     "@contextmanager\ndef f(self): yield": "f() would return a context manager, which cannot be sent: write it",
-    "def f(self): return random.Random(1)": "random.Random cannot be used in a replicated class: chance comes from the",
-    "def f(self): return hashlib.md5()": "hashlib cannot be used in a replicated class: do it where you call from",
+    "def f(self): return rate": "rate, which A uses, is set by a `global`, which the group does not keep: keep it on",
     "def f(self): A.count = 1": "count is set on A, which the group does not keep: keep it on self",
     "def f(self): type(self).count += 1": "count is set on the class, which the group does not keep: keep it on self",
-    "def __new__(cls): return None": "a replicated class cannot define __new__(): what is there once has a name",
-    "def f(self): raise SyntaxError": "SyntaxError cannot be used in a replicated class: write an exc",
     "items = object()\ndef f(self): pass": "A.items is an object(), which cannot be sent from there: make it above",
     "@at(3)\ndef f(self): pass": "@at above f() takes a function that says when: @at(lambda self: self.ends)",
     "@at(lambda self: 3)\ndef f(self, x): pass": "f() is called by itself, as @at says, and given nothing",
     "@left\ndef f(self): pass": "f() is called by itself, as @left says, and given who has left, and nothing else",
-    "def f(self): return uuid4()": "uuid cannot be used in a replicated class: each replica would get another one",
-    "def f(self): return packb(1)": "msgpack cannot be used in a replicated class: do it where you call from",
-    "def f(self): return WORD.match('a')": "WORD, which A uses, is a Pattern: how long it takes cannot be told before",
-    "async def f(self): pass": "calls of a replicated object are made one after the other, so nothing in it is async",
+    "def f(self): return named('b', A)": "A uses named(), and a method cannot call other objects of the group",
+    "async def f(self): pass": "calls of an object happen one after the other, so write f() without async",
 }
+
+BEFORE = """
+import functools, itertools
+from contextlib import contextmanager
+from dthreading.objects import at, left, named, replicated, when
+kept, DONE, NUMBERS = {}, {}, itertools.count()
+def counted(method, count=0):
+    @functools.wraps(method)
+    def counting(self):
+        nonlocal count
+        count += 1
+    return counting
+rate = 1
+def set_rate(n):
+    global rate
+@replicated
+class A:
+"""
 
 
 @pytest.mark.parametrize("body", REFUSED)
 def test_what_cannot_be_is_refused_with_its_line(body: str, tmp_path: Path) -> None:
-    head = "import functools, hashlib, logging, random, re, threading, time; from contextlib import contextmanager\n"
-    head += "from datetime import datetime; from uuid import uuid4; from msgpack import packb\n"
-    head += "from dthreading.objects import at, left, replicated, when\n"
-    head += "log, WORD = logging.getLogger('shop'), re.compile('a')\nkept, DONE = {}, {}\n@replicated\nclass A:\n"
     with pytest.raises(TypeError) as refusal:
-        module_of(f"{head}{indent(body, '    ')}\n", tmp_path)
+        module_of(f"{BEFORE}{indent(body, '    ')}\n", tmp_path)
     place, _, why = str(refusal.value).partition(".py:")
     assert place.startswith(str(tmp_path))
-    assert why.partition(": ")[0] in {"8", "9"}
+    assert why.partition(": ")[0] in {"17", "18"}
     assert why.partition(": ")[2].startswith(REFUSED[body])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas may run different Pythons, each with a hash seed of its own: equal calls give one state on all of them."""
+"""Programs and hosts may run different Pythons: a class means the same on all, and each reads what another has kept."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ import sys
 from pathlib import Path
 
 import msgpack
-from compat.stdlib.run import find
 
 from dthreading.objects.packing import pack
 from tests.classes.bench import module_of
 
 ROOT = Path(__file__).resolve().parents[2]
-CALLS = 10_000
 
 TEXT = """
 import math, random, time
@@ -79,6 +77,12 @@ class Store{T}:
 DIGEST = "import store; from dthreading.objects.packing import pack; print(pack(store.Store).program.digest)"
 
 
+def find(version: str) -> str:
+    """That CPython; "" where this machine has none."""
+    found = subprocess.run([ROOT / ".ci/find-python", version], check=False, capture_output=True, text=True)
+    return found.stdout.strip()
+
+
 def test_a_class_with_types_in_brackets_is_the_same_without(tmp_path: Path) -> None:
     """Programs on newer Pythons may write it so, and replicas on the oldest one run it."""
     written = {sys.executable: "", **{str(python): "[T]" for python in map(find, ("3.12", "3.13")) if python}}
@@ -95,18 +99,36 @@ def test_a_class_with_types_in_brackets_is_the_same_without(tmp_path: Path) -> N
     assert len(set(digests.values())) == 1, digests
 
 
-def test_equal_calls_give_one_state_on_all_versions_of_python(tmp_path: Path) -> None:
+PLAY = """
+import sys
+from pathlib import Path
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
+from replicas.classes.loading import Loaded
+
+program, kept = map(Path, sys.argv[1:])
+image = Image(Loaded(program.read_bytes(), Clock(lambda: 1.0), dates=False))
+if kept.exists():
+    image.load(kept.read_bytes(), {})
+else:
+    image.me = image.loaded.cls()
+for method in image.me.add, image.me.drop, image.me.weigh:
+    method(7)
+image.capture()
+print(image.me.mix(3)[2], len(image.me.last))
+image.capture()
+kept.write_bytes(image.whole()[0])
+"""
+
+
+def test_each_python_goes_on_from_what_another_has_kept(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(pack(module_of(TEXT, tmp_path).Mixture).program.encode())
-    found = dict.fromkeys([Path(sys.executable), *filter(None, map(find, ("3.11", "3.12", "3.13")))])
+    found = [*filter(None, map(find, ("3.12", "3.13", "3.14"))), Path(sys.executable)]
     # Others have no msgpack of their own, and this one's runs there in pure Python.
     path = os.pathsep.join([str(ROOT), str(Path(msgpack.__file__).parents[1])])
-    digests = {}
-    for python in found:
-        for seed in ("1", "2"):
-            environment = {**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": seed, "PYTHONDONTWRITEBYTECODE": "1"}
-            command = [str(python), "-m", "tests.classes.playing", str(program), str(CALLS)]
-            ran = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
-            assert ran.returncode == 0, ran.stderr
-            digests[str(python), seed] = ran.stdout
-    assert len(set(digests.values())) == 1, digests
+    environment = {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
+    for turn, python in enumerate([found[-1], *found]):
+        command = [str(python), "-c", PLAY, str(program), str(tmp_path / "kept")]
+        ran = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
+        assert (ran.stderr, ran.stdout) == ("", f"{3 + turn} {1 + turn}\n")

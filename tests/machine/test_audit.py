@@ -213,7 +213,7 @@ def test_the_form_of_the_digests_is_known() -> None:
     bench.leads()
     rotten(bench)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
-    assert FORM == 1
+    assert FORM == 2
     assert found == {
         0: "9d83e7e4bbc00632", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
         1: "f22ed7b67dbdc2e4", 2: "69da54549b0bc9b8", 3: "c48e3505c68b7144",

@@ -71,7 +71,6 @@ def _members() -> Callable[[int], Any]:
 
 def _classes() -> Callable[[int], Any]:
     """Those in which there are users' classes."""
-    importlib.import_module("replicas.classes.instance")  # which a group loads when it first needs it
     plan = importlib.import_module("tests.sim.plan")
     return _some(plan.CLASSES_FIRST, plan.CLASSES_EVERY, "brings")
 

@@ -9,6 +9,7 @@ from typing import Any
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
+from replicas.objects.limits import Limits
 from replicas.paxos.core import Paxos
 from replicas.paxos.types import Configuration, Durable, Member, Timing
 from replicas.replica.admission import Admission
@@ -21,9 +22,12 @@ TTL_MS = 10_000
 class Group:
     """`size` replicas of which `lead(n)` makes one the leader."""
 
-    def __init__(self, size: int = 3, timing: Timing | None = None) -> None:
+    def __init__(self, size: int = 3, timing: Timing | None = None, *, version: int = 0) -> None:
+        """`version`: the machine version that it begins with; it goes on to the newest by itself."""
         members = tuple(Member(i, f"r{i}", b"%d" % i) for i in range(1, size + 1))
-        configuration = Configuration("test", 1, members, b"")
+        configuration = Configuration(
+            "test", 1, members, Limits(machine_version=version).to_settings() if version else b""
+        )
         self.now_ms = 1_000
         timing = timing or Timing()
         self.replicas = {
@@ -40,6 +44,7 @@ class Group:
                 namespace_term_ms=5_000,
                 now_ms=self.now_ms,
                 life=0,
+                upgrades=version > 0,
             )
             for member in members
         }

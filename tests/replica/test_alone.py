@@ -7,29 +7,22 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
-from dthreading.objects.packing import pack
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.program import Program
 from dthreading.wire.messages import Status
-from replicas.machine import commands
 from replicas.paxos import alone as consensus
 from replicas.paxos import leader as leading
-from replicas.paxos.messages import Accept, Accepted
+from replicas.paxos.messages import Accepted
 from replicas.replica import snapshots
 from replicas.replica.admission import Admission
-from replicas.replica.alone import accepted, catch_up, proposed, synced, wait
+from replicas.replica.alone import catch_up, synced, wait
 from replicas.replica.core import Replica
 from replicas.replica.output import ReplicaOutput
-from tests.classes.bench import module_of
 from tests.replica.harness import Group
-from tests.replica.test_classes import until_done
 from tests.scope.freezing import fingerprint, restore, save
 from tests.sim import alone
 
@@ -282,83 +275,6 @@ def test_newcomers_are_linked_with_as_soon_as_the_log_has_them() -> None:
     group.join("another")
     group.pass_ms(3000)
     assert len(group.members(group.leader())) == 5
-
-
-TIMED = """
-from dthreading.objects import at
-
-class Timed:
-    def __init__(self):
-        self.due = None
-        self.done = 0
-
-    def remind(self, due):
-        self.due = due
-
-    @at(lambda self: self.due)
-    def remember(self):
-        self.due = None
-        self.done += 1
-"""
-
-
-class Users(NamedTuple):
-    """A group in which a client uses an object of a class."""
-
-    group: Group
-    leader: int
-    session: int
-    program: Program
-    data: Data
-
-    def call(self, number: int, method: str, *arguments: Any) -> wire.Call:
-        return wire.Call(self.session, 0, number, 1, "call", (method, self.data.dumps([*arguments])), False)
-
-
-@pytest.fixture
-def users(tmp_path: Path) -> Users:
-    packed = pack(module_of(TIMED, tmp_path).Timed)
-    group = Group(3)
-    leader = group.leader()
-    assert until_done(group, leader, "add", "test", 1, packed.program.encode(), False, 1, 2, 3)["done"]
-    session, data = group.open(leader, 1), Data(packed.classes)
-    group.attach(leader, 1, session, "Object", packed.program.name, data.dumps([[], {}]))
-    group.pass_ms(50)
-    return Users(group, leader, session, packed.program, data)
-
-
-def test_a_turn_follows_where_a_class_has_set_a_time(users: Users) -> None:
-    """Only a turn looks when the leader is to wake up next, and that is earlier now."""
-    group, replica = users.group, users.group.replicas[users.leader]
-    group.held = {Accepted}
-    group.say(users.leader, 1, users.call(1, "remind", group.now_ms / 1000 + 0.03))
-    source, _, word = group.queue[0]
-    replica.tick(group.now_ms + 1)
-    wake_ms = replica.wake_ms
-    assert accepted(replica, source, word) is not None
-    assert replica.wake_ms < wake_ms
-    assert replica.disturbed
-
-
-def test_a_follower_applies_nothing_while_objects_go_over_to_another_class(users: Users) -> None:
-    """A large one takes long, and would do so in the turn of the call that stands behind the new class."""
-    group, leader = users.group, users.leader
-    group.say(leader, 1, users.call(1, "remind", None))
-    group.pass_ms(50)
-    number = next(number for number in group.replicas if number != leader)
-    replica = group.replicas[leader]
-    replica._submit_own(commands.codec.encode(commands.Define("test", 2, users.program.encode(), False)))
-    group.say(leader, 1, users.call(2, "remind", None))
-    group.held = {Accept}
-    group.say(leader, 1, users.call(3, "remind", None))
-    word = next(word for _, target, word in group.queue if target == number)
-    follower = group.replicas[number]
-    follower.tick(group.now_ms + 1)
-    assert proposed(follower, leader, word) is not None
-    catch_up(follower)
-    assert follower.disturbed
-    assert follower.machine.moving
-    assert follower._postponed
 
 
 def test_a_leader_hands_over_with_the_word_that_its_successor_has_all() -> None:

@@ -1,17 +1,36 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A leader brings users' classes into the log, and tells the time there, but only where it is wanted."""
+"""A leader brings users' classes into the log, hands their calls to hosts, and upgrades its group."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from dthreading.objects.packing import pack
 from dthreading.wire import messages as wire
+from dthreading.wire.classes.data import Data
+from replicas.classes.host import Host
+from replicas.classes.library import Clock
+from replicas.classes.messages import MAKING, Failed
+from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
+from replicas.paxos.messages import Accepted
+from replicas.replica.messages import Ask
 from tests.classes.bench import module_of
 from tests.replica.harness import Group
 
-TEXT = "class Box:\n    def __init__(self):\n        self.items = []\n"
+TEXT = """
+import time
+from dthreading.objects import reads
+
+class Box:
+    def __init__(self): self.items = []
+    def put(self, item): self.items.append(item); return time.time()
+    @reads
+    def all(self): return self.items
+"""
+DATA = Data({})
 
 
 def ask(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
@@ -30,12 +49,9 @@ def until_done(group: Group, number: int, question: str, *arguments: Any) -> dic
 
 def test_a_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> None:
     program = pack(module_of(TEXT, tmp_path).Box).program
-    group = Group()
+    group = Group(version=1)
     leader = group.leader()
-    about = ("", 1, program.encode(), False)
-    refused = until_done(group, leader, "add", *about)
-    assert "has not said that it knows classes" in refused["say"]
-    assert until_done(group, leader, "add", *about, 1, 2, 3)["done"]
+    assert until_done(group, leader, "add", "", 1, program.encode(), False, 1, 2, 3)["done"]
     group.pass_ms(500)
     for replica in group.replicas.values():
         assert [name for _, name in replica.machine.classes.definitions] == [program.name]
@@ -48,14 +64,146 @@ def test_a_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> 
 def test_another_text_of_a_version_is_refused_with_the_way_out(tmp_path: Path) -> None:
     program = pack(module_of(TEXT, tmp_path).Box).program
     other = program._replace(parts=(*program.parts, *program.parts))
-    group = Group(1)
+    group = Group(1, version=1)
     leader = group.leader()
     assert until_done(group, leader, "add", "", 1, program.encode(), False)["done"]
     assert "@replicated(version=2)" in until_done(group, leader, "add", "", 1, other.encode(), False)["say"]
 
 
-def test_a_group_without_classes_is_told_no_time() -> None:
-    group = Group(1)
+def test_a_group_goes_on_to_the_newest_version_when_all_have_said_that_they_know_it() -> None:
+    """One that does not know it would end."""
+    group = Group(version=1)
+    group.held = {Ask}
     leader = group.leader()
-    group.pass_ms(1000)
-    assert group.replicas[leader].machine.now_ms == 0
+    group.pass_ms(2_000)
+    assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {1}
+    assert "classes need all members up and upgraded" in ask(group, leader, "add", "", 1, b"", False)["say"]
+    group.held = set()
+    group.pass_ms(1_000)
+    assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {MACHINE_VERSION}
+
+
+def test_all_take_the_leaders_state_before_they_leave_version_2() -> None:
+    """What they have made of its log depends on where their snapshots end."""
+    group = Group(version=CLASSES_SINCE)
+    for number, replica in group.replicas.items():
+        replica.machine.registry.made = 10 * number
+    group.pass_ms(3_000)
+    assert len({replica.machine.dump() for replica in group.replicas.values()}) == 1
+    assert group.replicas[1].machine.limits.machine_version == MACHINE_VERSION
+
+
+class Boxes(Group):
+    """A group with one object, a client at its leader, and hosts that run when they are told to."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(version=MACHINE_VERSION)
+        self.hosts: dict[tuple[int, int], Host] = {}
+        self._told = dict.fromkeys(self.replicas, 0)
+        self.at = self.leader()
+        program = pack(module_of(TEXT, folder).Box).program
+        assert until_done(self, self.at, "add", "test", 1, program.encode(), False)["done"]
+        self.session = self.open(self.at, 1)
+        self.attach(self.at, 1, self.session, "Object", program.name, DATA.dumps([[], {}]))
+
+    def call(self, lane: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
+        arguments = method, DATA.dumps([*values])
+        self.say(self.at, connection, wire.Call(self.session, lane, 1, 1, operation, arguments, False))
+
+    def hand(self) -> list[tuple[int, int]]:
+        """The hosts hear what they were told; returns those that have something to do."""
+        for number, outputs in self.outputs.items():
+            for host, message in [one for output in outputs[self._told[number] :] for one in output.to_hosts]:
+                if message is None:
+                    del self.hosts[number, host]
+                elif message[0] is None:
+                    self.hosts[number, host] = Host(Clock(lambda: 0.0), lambda *_: None)
+                else:
+                    self.hosts[number, host].step(message)
+            self._told[number] = len(outputs)
+        return [which for which, host in self.hosts.items() if host.due]
+
+    def run(self) -> None:
+        """All that they have."""
+        while busy := self.hand():
+            self.replicas[busy[0][0]].host_said(busy[0][1], self.hosts[busy[0]].take())
+            self.settle()
+
+    def answers(self, connection: int = 1) -> dict[int, Any]:
+        """By lane."""
+        replies = [reply for reply in self.replies(connection) if reply.status != wire.Status.PARKED]
+        return {reply.lane: reply.value[0] if reply.status else DATA.loads(reply.value) for reply in replies}
+
+
+@pytest.fixture
+def boxes(tmp_path: Path) -> Boxes:
+    return Boxes(tmp_path)
+
+
+def test_calls_that_come_together_take_one_entry_and_a_read_none(boxes: Boxes) -> None:
+    machine = boxes.replicas[boxes.at].machine
+    before = machine.applied
+    for lane in range(5):
+        boxes.call(lane, "call", "put", lane)
+    assert machine.applied == before
+    boxes.run()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert (boxes.answers()[9], machine.applied) == ([0, 1, 2, 3, 4], before + 1)
+
+
+def test_a_read_is_answered_when_what_it_has_seen_is_chosen(boxes: Boxes) -> None:
+    """The host is ahead of the log, and what it has may never be."""
+    boxes.call(0, "call", "put", "a")
+    boxes.call(1, "look", "all")
+    boxes.held = {Accepted}
+    boxes.run()
+    assert boxes.answers() == {}
+    boxes.held = set()
+    boxes.settle()
+    assert boxes.answers()[1] == ["a"]
+
+
+def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(boxes: Boxes) -> None:
+    for lane in range(3):
+        boxes.call(lane, "call", "put", lane)
+    boxes.say(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
+    boxes.run()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert boxes.answers()[9] == [0, 2]
+
+
+def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxes) -> None:
+    for lane in range(3):
+        boxes.call(lane, "call", "put", lane)
+    for lane in (0, 2):
+        ((_, host),) = boxes.hand()
+        (run,) = boxes.replicas[boxes.at]._running._hosts[host].runs
+        boxes.replicas[boxes.at].host_said(host, Failed(run, (boxes.session, lane, 1), "limit", "is poison"))
+        boxes.settle()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert [boxes.answers()[lane] for lane in (0, 2, 9)] == ["limit", "limit", [1]]
+
+
+def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
+    boxes.call(0, "call", "put", 0)
+    ((_, host),) = boxes.hand()
+    boxes.replicas[boxes.at].host_said(host, Failed(0, MAKING, "internal", "has no host"))
+    boxes.pass_ms(1_000)
+    assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
+
+
+def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes) -> None:
+    boxes.replicas[boxes.at]._wall = lambda: 5_000_000
+    boxes.call(0, "call", "put", 0)
+    boxes.run()
+    boxes.replicas[former := boxes.at].paxos.hand_over()
+    boxes.pass_ms(1_000)
+    boxes.at = boxes.leader()
+    assert boxes.at != former
+    boxes.say(boxes.at, 2, wire.Resume(boxes.session, b"nonce 1"))
+    boxes.call(1, "call", "put", 1, connection=2)
+    boxes.run()
+    assert boxes.answers(2)[1] >= boxes.answers()[0] == 5_000

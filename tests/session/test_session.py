@@ -20,8 +20,10 @@ from dthreading.session import (
     State,
     Target,
 )
+from dthreading.session.calls import CALL_GUARDED
 from dthreading.wire import codec, limits
 from dthreading.wire.messages import (
+    WITHDRAWN,
     Acknowledge,
     Alive,
     Attach,
@@ -320,6 +322,15 @@ def test_withdrawing_waits_for_the_verdict() -> None:
     assert not call.settled
     script.hear(Reply(0, 1, Status.OK, 12))
     assert call.value == 12, "granted after all"
+
+
+def test_a_call_that_is_withdrawn_while_a_host_has_it_has_waited_in_vain() -> None:
+    script = opened()
+    call = script.call(target(), manner=CALL_GUARDED, tell=True)
+    script.said()
+    script.session.withdraw(call)
+    script.hear(Reply(0, 1, Status.ERROR, WITHDRAWN))
+    assert (call.status, call.value) == (Status.OK, False)
 
 
 def test_a_withdrawn_call_is_said_again_before_its_withdrawal() -> None:

@@ -9,6 +9,7 @@ import random
 from typing import TYPE_CHECKING, Final
 
 from replicas.objects.limits import MACHINE_VERSION, Limits
+from tests.sim.class_hosts import ClassHosts
 from tests.sim.classes import VERSIONS, Version
 from tests.sim.group import ConnectionEnded, ToClient
 from tests.sim.join_requests import Questions
@@ -42,7 +43,7 @@ class Bringer:
     def ask(self) -> None:
         """And again in a while."""
         if not self.over:
-            about = ("simulated", self._version.number, self._version.program, False, *self._world.hosts)
+            about = ("simulated", self._version.number, self._version.program, False)
             self._questions.ask(f"r{self._luck.choice([*self._world.hosts])}", "objects.add", about)
             self._world.kernel.at(self._luck.randint(AGAIN_US, 5 * AGAIN_US), self.ask)
 
@@ -61,6 +62,8 @@ class ClassesWorld(World):
 
     def run(self) -> None:
         """They come at their moments."""
+        for number, program in self.programs.items():
+            program.class_hosts = ClassHosts(self, number)
         self.bringers = [self._bringer(node, bring) for node, bring in enumerate(self.plan.brings, BRINGERS)]
         super().run()
 

@@ -112,6 +112,8 @@ class GroupProgram:
         self.watched: dict[int, int] = {}
         """By session, the process of this machine whose end it wants to hear of."""
         self.faults: list[Exception] = []
+        self.class_hosts: Any = None
+        """Where a world has users' classes."""
         self.spoilt = False
         """Whether somebody has laid hands on its disk, so that it may be found rotten."""
         self.rotten = False
@@ -355,6 +357,8 @@ class GroupProgram:
         assert not output.verdict, output.verdict
         self.faults += output.faults
         self.watched |= output.processes
+        if output.to_hosts:
+            self.class_hosts.tell(core, output.to_hosts)
         for connection, message in output.to_clients:
             known = self._connections.get(connection)
             if known is not None:

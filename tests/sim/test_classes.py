@@ -11,6 +11,9 @@ MET = (
     "object: another call let one go on",
     "object: its class was upgraded",
     "object: something was due",
+    "object: an entry did not count",
+    "host: a call ended it",
+    "host: it died with its answers",
     "Object.call: in vain",
 )
 

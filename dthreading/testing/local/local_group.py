@@ -25,6 +25,7 @@ from dthreading.connection import runtime
 from dthreading.primitives import records
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
+from dthreading.testing.local.hosting import Hosting
 from dthreading.testing.local.speaking import Speaking
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
@@ -54,6 +55,7 @@ class LocalGroup:
         self._kinds = EntryKind
         self._ballot = Ballot(1, 1)
         self._clients: dict[int, LocalClient] = {}
+        self._hosting = Hosting(self.machine, self.clock.time, self._apply)
         self._opened: dict[bytes, int] = {}
         # Finalizers put into it, too, in the middle of whatever this thread is doing: it is the one that bears that.
         self._commands: queue.SimpleQueue[tuple[int, bytes, Callable[[], None] | None] | None] = queue.SimpleQueue()
@@ -87,14 +89,11 @@ class LocalGroup:
         """The group knows this class from now on."""
         from replicas.machine import commands  # noqa: PLC0415
 
-        self.tell_time()
         self.submit(commands.codec.encode(commands.Define(namespace, version, program, replaces)), wait=True)
 
     def tell_time(self) -> None:
-        """What replicated classes take for the time is told by the log, as ever: here, when somebody asks for it."""
-        from replicas.machine import commands  # noqa: PLC0415
-
-        self.submit(commands.codec.encode(commands.Tick(int(self.clock.time() * 1000))), wait=True)
+        """Returns when objects of replicated classes have done what is due by now."""
+        self.catch_up()
 
     def is_here(self) -> bool:
         """Whether the calling thread is the one that applies: the collector has run a finalizer there."""
@@ -128,20 +127,33 @@ class LocalGroup:
             client.ended()
 
     def _run(self) -> None:
-        while (work := self._commands.get()) is not None:
+        while True:
+            try:
+                work = self._commands.get(timeout=self._hosting.pause_s)
+            except queue.Empty:
+                work = self._kinds.NOOP, b"", None
+            if work is None:
+                return
             kind, command, applied = work
-            effects = self.machine.apply(self._entry(self.machine.applied + 1, self._ballot, kind, command))
-            self.faults += effects.faults
-            for session, nonce in effects.opened:
-                self._opened[nonce] = session
-            for session, message in effects.replies:
-                if session in self._clients:
-                    self._clients[session].hear(decode(encode(message)))
-            for session in effects.ended:
-                if session in self._clients:
-                    self._clients.pop(session).ended()
+            self._hosting.go_on()
+            self._apply(command, kind)
+            self._hosting.go_on()
             if applied is not None:
                 applied()
+
+    def _apply(self, command: bytes, kind: int | None = None) -> None:
+        kind = self._kinds.COMMAND if kind is None else kind
+        effects = self.machine.apply(self._entry(self.machine.applied + 1, self._ballot, kind, command))
+        self.faults += effects.faults
+        self._hosting.applied(effects)
+        for session, nonce in effects.opened:
+            self._opened[nonce] = session
+        for session, message in effects.replies:
+            if session in self._clients:
+                self._clients[session].hear(decode(encode(message)))
+        for session in effects.ended:
+            if session in self._clients:
+                self._clients.pop(session).ended()
 
 
 @contextlib.contextmanager

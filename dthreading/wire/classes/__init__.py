@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users' classes as they travel: what clients send to a group, and replicas run there.
+"""Users' classes as they travel: what clients and the hosts beside a leader both know of them.
 
-`trees` turns a class's syntax tree into bytes and back, `program` puts all that a class needs together. `names` and
-`grammar` are the language that such a class is written in: a part of Python, the same on every version. `data` carries
-arguments, answers and errors.
+`trees` turns a class's syntax tree into bytes and back, `program` puts all that a class needs together. `marks` are its
+decorators. `data` carries arguments, answers and errors, with `pickled` for the answers that are no data.
 """

@@ -2,48 +2,40 @@
 """Arguments, answers and errors of replicated classes <-> bytes: plain data, and instances of the classes that came
 along. What comes out is equal to what was put in, not identical with it, and nothing is run to make it.
 
-msgpack does what it can by itself. All else travels as a tag and its parts; a side that has classes of its own for
-sets, say, makes a `Data` with other tables.
+msgpack does what it can by itself. All else travels as a tag and its parts. An answer that is no data is a pickle,
+which only callers load.
 """
 
 from __future__ import annotations
 
+import builtins
+import contextlib
+import importlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
+from types import MemberDescriptorType, SimpleNamespace
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
 import msgpack
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.classes import pickled
 from dthreading.wire.codec import packing
 from dthreading.wire.limits import INT_BYTES_MAX
 from dthreading.wire.survey import SHORT_BYTES, is_suspect, survey
 
 __all__ = [
-    "BEGINNING_BYTES_MAX",
-    "MARK",
-    "MARK_MEMBER",
-    "READERS",
-    "SCALARS",
-    "VIEWS",
-    "WRITERS",
-    "Data",
-    "NotPlain",
-    "clock_reader",
-    "made_of",
+    "BEGINNING_BYTES_MAX", "MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of",
     "state_of",
-]
-
-MARK: Final = "$"
-"""An attribute of instances that the replicas have for themselves. No attribute of a class can have this name."""
+]  # fmt: skip
 
 MARK_MEMBER: Final = "it"
-"""`MISSING = object()` of a module is the only member of an enum on the replicas: itself, and can travel."""
+"""`MISSING = object()` of a module is the only member of an enum in a host: itself, and can travel."""
 
 NESTING_MAX: Final = 40
 """How deep tuples, sets and instances may nest: each of them is packed inside the one around it, on the C stack."""
@@ -51,6 +43,10 @@ NESTING_MAX: Final = 40
 _BIG_INT: Final = 1
 _TUPLE: Final = 2
 _TAGGED: Final = 3
+_PICKLE: Final = 4
+
+_ERROR: Final = "$"
+"""Among the attributes of an error: all of it, pickled, where the rest is not all that there is to say."""
 
 _MAPS: Final[dict[str, Any]] = {"object_pairs_hook": dict} if msgpack.Unpacker.__module__ == "msgpack.fallback" else {}
 """msgpack in pure Python cannot read maps whose keys are members of a StrEnum, unless it leaves it to others."""
@@ -65,6 +61,12 @@ SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 class NotPlain(TypeError):
     """Something that is no data; the text says what it is."""
+
+
+class Iterated(tuple[Any, ...]):
+    """What an iterator has given: it arrives as one."""
+
+    __slots__ = ()
 
 
 Writer: TypeAlias = Callable[[Any], tuple[Any, ...]]
@@ -90,8 +92,8 @@ def _of_a_clock(tag: str) -> Writer:
     return write
 
 
-def clock_reader(cls: Any) -> Reader:
-    """The inverse, for `datetime`, `time` or a class of that kind."""
+def _clock_reader(cls: Any) -> Reader:
+    """The inverse, for `datetime` or `time`."""
 
     def read(text: str, fold: int = 0, zone: timezone | None = None) -> Any:
         found = cls.fromisoformat(text)
@@ -101,6 +103,7 @@ def clock_reader(cls: Any) -> Reader:
 
 
 WRITERS: Final[dict[type, Writer]] = {
+    dict: lambda value: ("dict", dict(value)),
     set: lambda value: ("set", *value),
     frozenset: lambda value: ("frozenset", *value),
     deque: lambda value: ("deque", value.maxlen, *value),
@@ -118,15 +121,28 @@ WRITERS: Final[dict[type, Writer]] = {
     slice: lambda value: ("slice", value.start, value.stop, value.step),
     UUID: lambda value: ("UUID", value.hex),
     type(NotImplemented): lambda _: ("NotImplemented",),
+    complex: lambda value: ("complex", value.real, value.imag),
+    SimpleNamespace: lambda value: ("namespace", vars(value)),
+    Iterated: lambda value: ("iterator", *value),
+    **dict.fromkeys((type({}.keys()), type({}.values()), type({}.items())), lambda value: ("list", *value)),
 }
-"""By exact type, the tag and the parts. A defaultdict arrives as a dict: nobody could send its function."""
+"""By class, the tag and the parts. A defaultdict arrives as a dict: nobody could send its function."""
 
-VIEWS: Final[dict[type, Writer]] = dict.fromkeys(
-    (type({}.keys()), type({}.values()), type({}.items())), lambda value: ("list", *value)
-)
-"""For arguments alone: what is kept of a view on a replica would no longer change with its dict."""
+_TEXTS: Final = {
+    name: module
+    for module, names in {
+        "pathlib": "PosixPath PurePosixPath PureWindowsPath",
+        "ipaddress": "IPv4Address IPv6Address IPv4Network IPv6Network IPv4Interface IPv6Interface",
+        "zoneinfo": "ZoneInfo",
+    }.items()
+    for name in names.split()
+}
+"""Classes whose instances are made of their text, with their modules, which few programs import."""
 
-READERS: Final[dict[str, Reader]] = {
+_READERS: Final[dict[str, Reader]] = {
+    "complex": complex,
+    "namespace": lambda held: SimpleNamespace(**held),
+    "text": lambda name, text: getattr(importlib.import_module(_TEXTS[name]), name)(str(text)),
     "set": lambda *items: set(items),
     "frozenset": lambda *items: frozenset(items),
     "deque": lambda maxlen, *items: deque(items, maxlen),
@@ -135,9 +151,9 @@ READERS: Final[dict[str, Reader]] = {
     "dict": dict,
     "Decimal": Decimal,
     "Fraction": Fraction,
-    "datetime": clock_reader(datetime),
+    "datetime": _clock_reader(datetime),
     "date": date.fromisoformat,
-    "time": clock_reader(time),
+    "time": _clock_reader(time),
     "timedelta": timedelta,
     "timezone": timezone,
     "range": range,
@@ -158,26 +174,20 @@ class Data:
     Args:
         classes: those that travel with the class at hand, by the names that both sides know them by; and what is
             `MISSING = object()` there.
-        writers: more of them, or others.
-        readers: the inverse.
+        answers: it is the side that answers, and loads no pickle.
 
     """
 
-    def __init__(
-        self,
-        classes: Mapping[str, type],
-        writers: Mapping[type, Writer] | None = None,
-        readers: Mapping[str, Reader] | None = None,
-    ) -> None:
+    def __init__(self, classes: Mapping[str, type], *, answers: bool = False) -> None:
         self.classes = dict(classes)
-        self._names = {cls: name for name, cls in classes.items()}
-        self._writers = {**WRITERS, **(writers or {})}
-        self._readers = {**READERS, **(readers or {})}
+        self._names = {cls: name for name, cls in reversed(self.classes.items())}
+        self._answers = answers
 
     # --- writing
 
-    def dumps(self, value: Any) -> bytes:
-        """The bytes that stand for `value`. Any number of threads may do it at once.
+    def dumps(self, value: Any, *, exactly: bool = False) -> bytes:
+        """The bytes that stand for `value`. Any number of threads may do it at once. `exactly`: what would arrive as
+        something that is only equal is no data.
 
         Raises:
             NotPlain: something in it is no data.
@@ -186,30 +196,64 @@ class Data:
         if type(value) in SCALARS or (type(value) is list and SCALARS.issuperset(map(type, value))):
             writing: Callable[[Any], bytes] = _pack_flat
         else:
-            writing = _Writing(self).pack
+            writing = _Writing(self, exactly).pack
         try:
             return writing(value)
         except (ValueError, OverflowError, RecursionError) as error:
             what = "text with lone surrogates" if isinstance(error, UnicodeEncodeError) else "too deep, or in itself"
             raise NotPlain(f"a {type(value).__name__} cannot be sent: {what}") from None
 
-    def tagged(self, value: Any) -> tuple[Any, ...]:
+    def dumps_answer(self, value: Any) -> bytes:
+        """The same for whatever can be pickled."""
+        try:
+            return self.dumps(value, exactly=True)
+        except NotPlain:
+            packed: bytes = msgpack.packb(msgpack.ExtType(_PICKLE, self._pickled(value)))
+            return packed
+
+    def dumps_error(self, error: Exception, most: int) -> tuple[str, bytes]:
+        """The name of the nearest class that all callers know, and at most so many bytes for `loads_error`."""
+        cls = next(one for one in type(error).__mro__ if one in self._names or one.__module__ == "builtins")
+        name, whole = self._names.get(cls, cls.__name__), {}
+        with contextlib.suppress(NotPlain):
+            whole = {_ERROR: self._pickled(error)}
+        with contextlib.suppress(NotPlain):
+            if len(details := self.dumps([list(error.args), {**vars(error), **whole}])) <= most:
+                return name, details
+        text = ""
+        with contextlib.suppress(Exception):
+            text = str(error)[:1000].encode(errors="backslashreplace").decode()
+        details = self.dumps([[text], whole])
+        return name, details if len(details) <= most else self.dumps([[text], {}])
+
+    def _pickled(self, value: Any) -> bytes:
+        try:
+            return pickled.Pickler({id(cls): name for cls, name in self._names.items()}).dumps(value)
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - pickle raises all sorts, and so do the classes that it asks
+            raise NotPlain(f"a {type(value).__name__} cannot be sent: {error}") from None
+
+    def tagged(self, value: Any, exactly: bool) -> tuple[Any, ...]:
         """What msgpack cannot say, as a tag and its parts."""
-        cls = type(value)
-        writer = self._writers.get(cls)
-        if writer is not None:
+        cls = value.__class__  # a host's large dicts say what they stand for
+        if exactly and (cls is defaultdict or type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"):
+            raise NotPlain
+        if (writer := WRITERS.get(cls)) is not None:
             return writer(value)
-        name = self._names.get(value if cls is object else cls)
-        if name is None or isinstance(value, Exception):
+        if _TEXTS.get(cls.__name__) == cls.__module__.partition(".")[0]:
+            return "text", cls.__name__, str(value)
+        name, base = self._names.get(value if cls is object else cls), made_of(cls)
+        if name is None or isinstance(value, Exception) or (base is not None and base not in _BASES):
             why = "is no plain data, nor of a class that the replicated one uses or names in its annotations"
             raise NotPlain(f"a {cls.__name__} {why}")
         if cls is object:
             return "member", name, MARK_MEMBER
         if isinstance(value, Enum):
             return ("flags", name, value.value) if isinstance(value, Flag) else ("member", name, value.name)
-        if isinstance(value, tuple):
-            return "tuple", name, *value
-        return "object", name, state_of(value)
+        if base is not None:
+            return "object", name, state_of(value), _BASES[base](value)
+        return ("tuple", name, *value) if isinstance(value, tuple) else ("object", name, state_of(value))
 
     # --- reading
 
@@ -227,7 +271,19 @@ class Data:
         except (ProtocolError, MemoryError):
             raise
         except Exception as error:  # noqa: BLE001 - msgpack and the readers raise a dozen types, all of them mean this
-            raise ProtocolError(f"no data: {type(error).__name__}") from None
+            raise ProtocolError(f"no data: {error!r}"[:200]) from None
+
+    def loads_error(self, name: str, details: bytes) -> Exception:
+        """The inverse of `dumps_error`."""
+        arguments, held = self.loads(details)
+        with contextlib.suppress(Exception):  # it is of a package that is not installed here
+            whole: Exception = pickled.loads(held.pop(_ERROR), self.classes.__getitem__)
+            return whole
+        cls: Any = self.classes.get(name) or getattr(builtins, name, Exception)
+        error: Exception = cls.__new__(cls, *arguments)
+        error.args = tuple(arguments)
+        error.__dict__.update(held)
+        return error
 
     def _unpack(self, data: bytes) -> Any:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=self._extension, **_MAPS)
@@ -237,6 +293,8 @@ class Data:
             if len(data) > INT_BYTES_MAX + _SLACK_BYTES:
                 raise ProtocolError(f"an int of {len(data)} bytes")
             return int.from_bytes(data, "big", signed=True)
+        if code == _PICKLE and not self._answers:
+            return pickled.loads(data, self.classes.__getitem__)
         if code not in {_TUPLE, _TAGGED}:
             raise ProtocolError(f"a value of extension type {code}")
         parts = self._unpack(data)
@@ -245,7 +303,7 @@ class Data:
         tag, *rest = parts
         if tag in {"member", "flags", "tuple", "object"}:
             return self._instance(tag, *rest)
-        return self._readers[tag](*rest)
+        return _READERS[tag](*rest)
 
     def _instance(self, tag: str, name: str, *parts: Any) -> Any:
         cls: Any = self.classes.get(name)
@@ -257,7 +315,10 @@ class Data:
             return cls(parts[0])
         if tag == "tuple":
             return tuple.__new__(cls, parts)
-        made: Any = object.__new__(cls)
+        base: Any = made_of(cls)
+        made: Any = object.__new__(cls) if base is None else base.__new__(cls, parts[1])
+        if base is not None and base.__hash__ is None:
+            base.__init__(made, parts[1])
         for attribute, value in parts[0].items():
             object.__setattr__(made, attribute, value)
         return made
@@ -266,8 +327,8 @@ class Data:
 class _Writing:
     """One value on its way to bytes: it knows how deep it is."""
 
-    def __init__(self, data: Data) -> None:
-        self._data = data
+    def __init__(self, data: Data, exactly: bool) -> None:
+        self._data, self._exactly = data, exactly
         self._depth = 0
 
     def pack(self, value: Any) -> bytes:
@@ -283,7 +344,7 @@ class _Writing:
         if type(value) is tuple:
             packed = msgpack.ExtType(_TUPLE, self.pack(list(value)))
         else:
-            packed = msgpack.ExtType(_TAGGED, self.pack(list(self._data.tagged(value))))
+            packed = msgpack.ExtType(_TAGGED, self.pack(list(self._data.tagged(value, self._exactly))))
         self._depth -= 1
         return packed
 
@@ -301,13 +362,21 @@ _pack_flat: Final = packing(_big)
 
 def state_of(value: Any) -> dict[str, Any]:
     """The attributes of an instance, wherever its class keeps them."""
-    held = {name: part for name, part in getattr(value, "__dict__", {}).items() if name != MARK}
+    held = {**getattr(value, "__dict__", {})}
     for cls in type(value).__mro__:
         slots = vars(cls).get("__slots__", ())
-        for name in (slots,) if isinstance(slots, str) else slots:
-            if not name.startswith("__") and hasattr(value, name):
+        for slot in (slots,) if isinstance(slots, str) else slots:
+            name = slot if slot in vars(cls) else f"_{cls.__name__.lstrip('_')}{slot}"
+            if isinstance(vars(cls).get(name), MemberDescriptorType) and hasattr(value, name):
                 held[name] = getattr(value, name)
     return held
+
+
+def is_record(cls: Any) -> bool:
+    """Whether it is a dataclass, an enum or a named tuple: instances of those are data, whoever has written them."""
+    return isinstance(cls, type) and (
+        hasattr(cls, "__dataclass_fields__") or issubclass(cls, Enum) or hasattr(cls, "_fields")
+    )
 
 
 def made_of(cls: type) -> type | None:
@@ -317,4 +386,10 @@ def made_of(cls: type) -> type | None:
     return next((base for base in cls.__mro__ if base in _DATA), None)
 
 
-_DATA: Final = frozenset({int, float, str, bytes, list, dict, tuple, *WRITERS})
+_DATA: Final = frozenset({int, float, str, bytes, list, tuple, *WRITERS})
+
+_BASES: Final[dict[type, Callable[[Any], Any]]] = {
+    **{base: base for base in (int, float, bytes, list, tuple, dict, set, frozenset, Decimal, Counter, OrderedDict)},
+    str: str.__str__,
+}
+"""Those of them whose subclasses travel, each with what makes a plain one of an instance."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 
-__all__ = ["DEPTH_MAX", "FIELDS", "children", "plain", "tree", "unlined"]
+__all__ = ["DEPTH_MAX", "Refusal", "plain", "tree", "unlined"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -39,6 +39,14 @@ _GRAMMAR: Final = {
     "ImportFrom": "module names* level",
     "Nonlocal": "names*",
     "Expr": "value",
+    "AsyncFunctionDef": "name args body* decorator_list*",
+    "AsyncFor": "target iter body* orelse*",
+    "AsyncWith": "items* body*",
+    "Await": "value",
+    "Global": "names*",
+    "TryStar": "body* handlers* orelse* finalbody*",
+    "TemplateStr": "values*",
+    "Interpolation": "value str conversion format_spec",
     "BoolOp": "op values*",
     "NamedExpr": "target value",
     "BinOp": "left op right",
@@ -86,8 +94,7 @@ _GRAMMAR: Final = {
     **dict.fromkeys(("RShift", "FloorDiv", "BitOr", "BitXor", "BitAnd", "Eq", "NotEq", "Lt", "LtE", "Gt"), ""),
     **dict.fromkeys(("GtE", "In", "NotIn", "Is", "IsNot"), ""),
 }
-"""All that may stand in a class: the language as CPython 3.11 has it, less what grammar.py refuses. A star: several.
-What later versions have put beside it (`type_params`) says nothing to a replica."""
+"""The language. A star: several. What only type checkers read (`type_params`) is left out."""
 
 FIELDS: Final = {
     name: tuple([(field.rstrip("*"), field.endswith("*")) for field in fields.split()])
@@ -98,30 +105,32 @@ FIELDS: Final = {
 _ELLIPSIS: Final = "..."
 
 
-def children(node: ast.AST) -> list[Any]:
-    """The nodes right below, in the order of the text."""
-    found: list[Any] = []
-    for value in vars(node).values():
-        if type(value) is list:
-            found += [part for part in value if isinstance(part, ast.AST)]
-        elif isinstance(value, ast.AST):
-            found.append(value)
-    return found
+class Refusal(TypeError):
+    """A class cannot be replicated; the text is one sentence."""
+
+    def __init__(self, why: str, line: int = 0, file: str = "") -> None:
+        place = f"{file}:{line}: " if file else f"line {line}: " if line else ""
+        super().__init__(f"{place}{why}")
+        self.why = why
+        self.line = line
+        self.file = file
 
 
-def plain(node: ast.AST) -> Any:
-    """The tree as nested tuples: (name, line, fields...) for a node. `node` is what grammar.py has nothing against."""
+def plain(node: Any, depth: int = DEPTH_MAX) -> Any:
+    """The tree as nested tuples: (name, line, fields...) for a node. Raises Refusal where it cannot travel."""
+    if isinstance(node, list):
+        return tuple([plain(one, depth) for one in node])
+    if not isinstance(node, ast.AST):
+        return node
     name = type(node).__name__
     line = node.lineno if isinstance(node, ast.stmt) else 0
+    if name not in FIELDS or not depth:
+        why = f"{name} belongs outside of the class" if depth else f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}"
+        raise Refusal(why, getattr(node, "lineno", 0))
     if isinstance(node, ast.Constant):
-        return (name, line, (_ELLIPSIS,) if node.value is ... else node.value)
-    return (name, line, *[_field(getattr(node, field)) for field, _ in FIELDS[name]])
-
-
-def _field(value: Any) -> Any:
-    if isinstance(value, ast.AST):
-        return plain(value)
-    return tuple(map(_field, value)) if isinstance(value, list) else value
+        value = (node.value.imag,) if type(node.value) is complex else node.value
+        return (name, line, (_ELLIPSIS,) if value is ... else value)
+    return (name, line, *[plain(getattr(node, field), depth - 1) for field, _ in FIELDS[name]])
 
 
 def unlined(value: Any) -> Any:
@@ -154,7 +163,8 @@ def _tree(value: Any, line: int, depth: int) -> Any:
         raise ProtocolError(f"a syntax tree of more than DEPTH_MAX = {DEPTH_MAX} levels")
     line = own or line
     if name == "Constant":
-        made: Any = ast.Constant(... if values[0] == (_ELLIPSIS,) else values[0])
+        value = values[0]
+        made: Any = ast.Constant(... if value == (_ELLIPSIS,) else 1j * value[0] if type(value) is tuple else value)
     else:
         made = getattr(ast, name)(
             **{
@@ -162,7 +172,7 @@ def _tree(value: Any, line: int, depth: int) -> Any:
                 for (field, many), part in zip(fields, values, strict=True)
             }
         )
-    if name in {"FunctionDef", "ClassDef"}:
+    if name in {"FunctionDef", "AsyncFunctionDef", "ClassDef"}:
         made.type_params = []  # from 3.12 on it must be there
     elif name == "Module":
         made.type_ignores = []

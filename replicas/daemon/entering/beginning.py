@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.locating import is_everywhere, listening_for
 from replicas.daemon.sockets.peers import dialable
+from replicas.objects.limits import MACHINE_VERSION, Limits
 from replicas.paxos.types import EntryKind
 from replicas.paxos.values import decode_configuration
 from replicas.replica.admission import Admission
@@ -94,6 +95,6 @@ def beginning(options: Options, storage: Storage | MemoryStorage, now_ms: int) -
         incarnation=storage.identity.incarnation,
         formation=known,
         cluster=f"{random.SystemRandom().getrandbits(64):016x}",
-        settings=b"",
+        settings=Limits(machine_version=MACHINE_VERSION).to_settings(),
         now_ms=now_ms,
     )

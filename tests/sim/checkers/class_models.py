@@ -1,39 +1,36 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects of users' classes as models: the class itself, run plainly, with what its decorators promise.
 
-Each call happens wholly or not at all; who waits goes on as soon as his guard holds, the oldest first; what is due is
-done when the log tells the time; and a new version takes the state over before anything else happens to the object.
+Each call waits until an entry says what a host has done with it. The model does the same once more, and must come to
+the same: each call wholly or not at all; the oldest whose guard holds goes on first; nothing is done before it is due,
+nor at a time that has been; a new version takes the state over before anything else happens.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from copy import deepcopy
+from functools import cache
 from math import ceil
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading.objects import marks
-from replicas.machine.commands import Define
+from dthreading.wire.classes import marks
+from dthreading.wire.messages import Status
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
+from replicas.classes.loading import Loaded
+from replicas.classes.messages import AT, LEFT, Step
+from replicas.machine import commands
 from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
 from tests.sim.classes import DATA, SIGHT, VERSIONS, Version
 
 if TYPE_CHECKING:
     from tests.sim.checkers.reference import Reference
 
-__all__ = ["Object", "defined", "told_time"]
+__all__ = ["Object", "defined", "ran"]
 
-_KNOWN: Final = {(version.name, version.digest): version for version in VERSIONS}
-
-
-class _Parks:
-    """What a call comes to that has to wait, and where it waits."""
-
-    def __init__(self, method: str, values: list[Any]) -> None:
-        self.where = method, values
+_ANY_ERROR: Final = object()
 
 
 class Object(Model):
@@ -45,16 +42,14 @@ class Object(Model):
 
     def made(self) -> None:
         self._check(self.arguments)
+        self.number = self.reference.made
+        self.now_ms = 0
         self.me: Any = None
         self.version = 0
-        self.due_ms: int | None = None
-        """When something is to be done by itself."""
-        self.alarm_ms: int | None = None
-        """When it is looked at next: then, or at once where its class has changed."""
+        self.state: tuple[int, ...] = ()
         self.fresh = True
+        self.missed: list[int] = []
         self.waiting = self.line()
-
-    # --- its class
 
     @property
     def present(self) -> Version:
@@ -73,114 +68,132 @@ class Object(Model):
         self._check(arguments)
         return arguments[:2] == self.arguments[:2]
 
-    def _bring(self, session: int) -> None:
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation == "reset":
+            self.me, self.fresh, self.state = None, True, (self.reference.slot,)
+            self.reference.seen.append("object: it was reset")
+            return None
+        name, data, *waits = arguments
+        self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
+        return WAITS
+
+    def ended(self, session: int) -> None:
+        self.missed.append(session)
+
+    # --- what a host has done
+
+    def _find(self, key: tuple[int, ...]) -> Waiting | None:
+        return next((waiting for waiting in self.waiting if waiting.caller[:3] == key), None)
+
+    def counts(self, entry: commands.Ran) -> bool:
+        """Whether it goes on from this state, for those who are still there."""
+        needed = [key for step, key, _ in entry.steps if step != Step.WAITS and key[0]]
+        heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
+        return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
+
+    def ran(self, entry: commands.Ran) -> None:
+        """One that counts."""
+        reference = self.reference
+        assert entry.now_ms >= self.now_ms, "its time has gone back"
+        self.state, self.now_ms = entry.name, entry.now_ms
+        is_run = any(step != Step.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
+        with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
+            if is_run:
+                self._bring()
+            for step, key, value in entry.steps:
+                if key[0] and (waiting := self._find(key)) is not None:
+                    self._step(waiting, step, value)
+                elif key == AT:
+                    self._uncalled(value)
+                elif key[:2] == LEFT:
+                    self.missed.remove(key[2])
+                    for one in self._marked("left"):
+                        one(self.me, str(key[2]))
+            if is_run:
+                assert not any(map(self._can_go_on, self.waiting)), f"{self.key}: somebody waits who could go on"
+                due = [ceil(when * 1000) for one in self._marked("at") if (when := vars(one)["at"](self.me))]
+                assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
+        if self.me is not None and hasattr(self.me, "leases"):  # what asks the clock may not be made the same again
+            self.fresh = False
+        reference.seen += ["object: several calls in one entry"] * (len(entry.calls) > 1)
+
+    def _new(self) -> Any:
+        arguments, named = DATA.loads(self.arguments[1])
+        return self.present.cls(*arguments, **named)
+
+    def _bring(self) -> None:
         """It is made when somebody asks for it first, and brought to the next version likewise."""
         present, former = self.present, self.me
-        if self.version == present.number:
-            return
-        with self._runs(session):
-            if former is None:
-                arguments, named = DATA.loads(self.arguments[1])
-                self.me = present.cls(*arguments, **named)
-            else:
-                self.me = object.__new__(present.cls)
-                vars(self.me).update(vars(former))
-                self.me.upgrade(self.version)
-                self.reference.seen.append("object: its class was upgraded")
+        if former is None:
+            self.me = self._new()
+        elif self.version != present.number:
+            self.me = object.__new__(present.cls)
+            vars(self.me).update(vars(former))
+            self.me.upgrade(self.version)
+            self.reference.seen.append("object: its class was upgraded")
         self.version = present.number
-        self._serve()
 
-    # --- calls
+    def _step(self, waiting: Waiting, step: int, value: Any) -> None:
+        name, values, waits, is_asked = waiting.data
+        if step == Step.REFUSED:
+            assert name == "crash", f"{waiting.caller} is refused: {value}"
+            waiting.leave()
+            self.refused(waiting, "runtime")
+            return
+        assert name != "crash", "no host survives that"
+        before = self.waiting[: self.waiting.index(waiting)] if is_asked else self.waiting
+        assert not any(map(self._can_go_on, before)), f"{waiting.caller} goes before one who has waited longer"
+        if self._marked("left") and waiting.caller.operation == "call":
+            self.reference.has(waiting.caller.session, self)
+        outcome = self._run(waiting.caller.session, name, values)
+        if isinstance(outcome, list) and waits:
+            assert step in {Step.WAITS, Step.SENT_ON}, f"{waiting.caller} is to wait"
+            waiting.data = [*outcome, True, True]
+            if not is_asked:
+                self.waiting.remove(waiting)
+                self.waiting.append(waiting)
+                self.reference.said.append((*waiting.caller[:3], int(Status.PARKED), None))
+            return
+        self.reference.seen += ["object: another call let one go on"] * is_asked
+        waiting.leave()
+        if outcome is _ANY_ERROR:
+            assert value[0] == "LookupError", value
+            outcome = value
+        self.told(waiting, False if isinstance(outcome, list) else outcome)
 
-    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
-        self._bring(caller.session)
-        if caller.operation == "look":
-            return self.view()[0]
-        name, data, *waits = arguments
-        if self._marked("left"):
-            self.reference.has(caller.session, self)
-        outcome = self._run(caller.session, name, DATA.loads(data))
-        if isinstance(outcome, _Parks):
-            if waits == [False]:
-                return False
-            self.park(caller, self.waiting, data=outcome.where)
-        self._serve()
-        return WAITS if isinstance(outcome, _Parks) else outcome
+    def _run(self, session: int, name: str, values: list[Any]) -> Any:
+        """The bytes of what it returns, or where it waits."""
+        marks.present.caller = str(session)
+        while self._holds(name, values):
+            before = deepcopy(vars(self.me))
+            try:
+                result = getattr(self.me, name)(*values)
+            except LookupError:
+                self.me.__dict__ = before
+                self.reference.seen.append("object: a call failed half way")
+                return _ANY_ERROR
+            self.fresh = self.fresh and before == vars(self.me)
+            if not isinstance(result, marks.Later):
+                return DATA.dumps(result)
+            name, values = result.method.__name__, list(result.arguments)
+        return [name, values]
 
-    def _run(self, session: int, name: str, values: list[Any], *, asked: bool = False) -> Any:
-        """The bytes of what it returns, what it raises with its place, or where it waits."""
-        with self._runs(session):
-            while True:
-                if not asked and not self._holds(name, values):
-                    return _Parks(name, values)
-                before = deepcopy(vars(self.me))
-                try:
-                    result = getattr(self.me, name)(*values)
-                except LookupError as error:
-                    self.me.__dict__ = before
-                    self.reference.seen.append("object: a call failed half way")
-                    return type(error).__name__, DATA.dumps([list(error.args), {}]), *_place_of(error.__traceback__)
-                self.fresh = self.fresh and before == vars(self.me)
-                if not isinstance(result, marks.Later):
-                    return DATA.dumps(result)
-                name, values, asked = result.method.__name__, list(result.arguments), False
+    def _can_go_on(self, waiting: Waiting) -> bool:
+        return bool(waiting.data[3]) and self._holds(*waiting.data[:2])
 
     def _holds(self, name: str, values: list[Any]) -> bool:
         guard = getattr(type(self.me), name).__dict__.get("when")
         return guard is None or bool(guard(self.me, *values[: guard.__code__.co_argcount - 1]))
 
-    @contextmanager
-    def _runs(self, session: int) -> Iterator[None]:
-        """What runs meanwhile finds that caller, and the time of the log."""
-        marks.present.caller = str(session) if session else ""
-        with mock.patch.object(time, "time", return_value=self.reference.now_ms / 1000):
-            yield
-
-    # --- what nobody calls
-
     def _marked(self, mark: str) -> list[Any]:
         names = dir(type(self.me))
         return [one for name in names if mark in getattr(one := getattr(type(self.me), name), "__dict__", ())]
 
-    def _serve(self) -> None:
-        """Whoever can goes on; and what is due next may be due at another time."""
-        while any(self._goes_on(waiting) for waiting in [*self.waiting]):
-            self.reference.seen.append("object: another call let one go on")
-        due = [when for one in self._marked("at") if (when := one.__dict__["at"](self.me)) is not None]
-        due_ms = min([max(1, ceil(when * 1000)) for when in due], default=None)
-        if due_ms != self.due_ms:
-            self.due_ms = self.alarm_ms = due_ms
-
-    def _goes_on(self, waiting: Waiting) -> bool:
-        session = waiting.caller.session
-        with self._runs(session):
-            if not self._holds(*waiting.data):
-                return False
-        outcome = self._run(session, *waiting.data, asked=True)
-        if isinstance(outcome, _Parks):
-            waiting.data = outcome.where
-        else:
-            waiting.leave()
-            self.told(waiting, outcome)
-        return True
-
-    def ring(self) -> None:
-        """The time has come that it waits for, or its class is another one."""
-        self.alarm_ms = None
-        self._bring(0)
-        for one in self._marked("at"):
-            when = one.__dict__["at"](self.me)
-            if when is not None and ceil(when * 1000) <= self.reference.now_ms:
-                self._run(0, one.__name__, [])
-                self.reference.seen.append("object: something was due")
-        self.due_ms = None
-        self._serve()
-
-    def ended(self, session: int) -> None:
-        self._bring(0)
-        for one in self._marked("left"):
-            self._run(0, one.__name__, [str(session)])
-        self._serve()
+    def _uncalled(self, name: str) -> None:
+        function = getattr(type(self.me), name)
+        assert ceil(vars(function)["at"](self.me) * 1000) <= self.now_ms, "it is done before it is due"
+        function(self.me)
+        self.reference.seen.append("object: something was due")
 
     # --- what may be seen
 
@@ -191,20 +204,34 @@ class Object(Model):
         return (None if self.me is None else DATA.dumps(self.me.sight()),)
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """From a snapshot it may be in rows yet, until somebody asks."""
-        instance = shown.instance
-        return self.view() if instance is None else (instance.look(instance.method(SIGHT[0]), []),)
+        """As the next host would find it."""
+        if not shown.image:
+            return (None,)
+        image = Image(_loaded(self.arguments[0], shown.written_by[0]))
+        image.load(shown.image, shown.tables)
+        return (DATA.dumps(image.me.sight()),)
 
 
-def _place_of(trace: TracebackType | None) -> tuple[str, int]:
-    """The module and line of the class's text where it was raised."""
-    assert trace is not None
-    while trace.tb_next is not None:
-        trace = trace.tb_next
-    return trace.tb_frame.f_globals["__name__"], trace.tb_lineno
+@cache
+def _loaded(name: str, number: int) -> Loaded:
+    version = next(version for version in VERSIONS if (version.name, version.number) == (name, number))
+    return Loaded(version.program, Clock(lambda: 0.0), dates=False)
 
 
-def defined(reference: Reference, coming: Define) -> None:
+def ran(reference: Reference, entry: commands.Ran) -> None:
+    """Its calls are in the log by now."""
+    model = next(
+        (one for one in reference.objects.values() if isinstance(one, Object) and one.number == entry.object), None
+    )
+    if model is not None:
+        reference.touched.add(model.key)
+        if model.counts(entry):
+            model.ran(entry)
+        else:
+            reference.seen.append("object: an entry did not count")
+
+
+def defined(reference: Reference, coming: commands.Define) -> None:
     """The group has another class, or another version of one."""
     version = next(version for version in VERSIONS if version.program == coming.program)
     known = reference.classes.get((coming.namespace, version.name))
@@ -218,20 +245,9 @@ def defined(reference: Reference, coming: Define) -> None:
     ]
     for model in concerned:
         reference.touched.add(model.key)
-        if model.waiting:
-            model.due_ms = model.alarm_ms = 0
+        model.state = (reference.slot,)
     for session in reference.sessions.values():
         for handle, meant in session.handles.items():
             if meant in concerned:
                 session.handles[handle] = "class_mismatch"
                 meant.attached -= 1  # type: ignore[union-attr]
-
-
-def told_time(reference: Reference, now_ms: int) -> None:
-    """It is so late; whatever is due is done."""
-    reference.now_ms = max(reference.now_ms, now_ms)
-    objects = [model for model in reference.objects.values() if isinstance(model, Object)]
-    due = [model for model in objects if model.alarm_ms is not None and model.alarm_ms <= reference.now_ms]
-    for model in sorted(due, key=lambda model: model.alarm_ms or 0):
-        reference.touched.add(model.key)
-        model.ring()

@@ -69,8 +69,8 @@ class Reference:
         """It is asked what no client would say; False where each thread of a world has a number of its own."""
         self.slot = 0
         self.fence = 0
-        self.now_ms = 0
-        """As the log has told it."""
+        self.made = 0
+        """How many objects there have been."""
         self.classes: dict[tuple[str, str], Version] = {}
         """Users' classes, by namespace and name."""
         self.in_force: tuple[int, ...] = (0, 0)
@@ -115,8 +115,10 @@ class Reference:
                     self._reset(namespace)
             case commands.Define():
                 class_models.defined(self, command)
-            case commands.Tick(now_ms=now_ms):
-                class_models.told_time(self, now_ms)
+            case commands.Ran():
+                for body in command.calls:
+                    self._obey(commands.codec.decode(body))
+                class_models.ran(self, command)
             case wire.Close(session=session):
                 if session in self.sessions:
                     self._end(session)
@@ -164,6 +166,7 @@ class Reference:
         if found is None:
             if not attach.create:
                 raise Raises("gone")
+            self.made += 1
             found = self.objects[key] = MODELS[attach.kind](self, key, attach.arguments, attach.lifetime)
             self.touched.add(key)
         elif found.kind != attach.kind or not found.admits(attach.arguments):
@@ -279,7 +282,7 @@ class Reference:
             self._answer(caller, lane, 1, error.code)
             return
         if answer is WAITS:
-            if call.tell and lane.waiting is not None:
+            if call.tell and lane.waiting is not None and model.kind != "Object":
                 self.said.append((call.session, call.lane, call.number, int(Status.PARKED), None))
             return
         self._answer(caller, lane, 0, answer)

@@ -36,6 +36,11 @@ _KEPT: Final = {_TAG_OF[kind] for kind in (wire.Withdraw, wire.Detach)}
 Answered = dict[tuple[int, int, int], tuple[int, int]]
 
 
+def _is_for_a_host(body: bytes) -> bool:
+    """A call of a user's method enters the log when it has been run: what its client says meanwhile may be first."""
+    return getattr(decode(body), "operation", "") == "call"
+
+
 class Words:
     """What one client has said on its present connection."""
 
@@ -161,7 +166,7 @@ class Streams:
             return
         if words.owed.pop(value, None) is not None or words.again.pop(value, None) is not None:
             return
-        first = next(iter(words.said))
+        first = next(word for word in words.said if word == value or not _is_for_a_host(word))
         del words.said[value]
         if words.client.line.connection == words.connection:
             assert first == value, f"{words.client.name}: {decode(value)} has overtaken {decode(first)}"
@@ -171,7 +176,7 @@ class Streams:
         before = words.reads.pop(call.frame[4:], None)
         if before is None or words.client.line.connection != words.connection:
             return
-        first = next(iter(words.said.items()), None)
+        first = next((said for said in words.said.items() if not _is_for_a_host(said[0])), None)
         assert first is None or first[1] > before, (
             f"{words.client.name} was answered {ask} before it had done {decode(first[0])}, which it said first"
         )

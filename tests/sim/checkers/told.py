@@ -38,7 +38,8 @@ ERRORS = {
     "task_done": frozenset({"lock_lost", "value"}),
     "join": frozenset({"tasks_lost"}),
     "action_done": frozenset({"runtime", "broken"}),
-    "call": frozenset({"class_mismatch"}),
+    "call": frozenset({"class_mismatch", "runtime"}),
+    "reset": frozenset({"class_mismatch"}),
     "look": frozenset({"class_mismatch"}),
 }
 """What each operation may raise, beside "gone" where the object is private, and "mismatch" where others use its name.

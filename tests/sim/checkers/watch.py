@@ -162,7 +162,8 @@ class Watch:
     def _witness(self, entry: Entry, command: Any, effects: Effects) -> None:
         reference = self.reference
         if entry.kind == EntryKind.COMMAND:
-            self.streams.applied(entry.value)
+            for value in command.calls if isinstance(command, commands.Ran) else (entry.value,):
+                self.streams.applied(value)
         elif entry.kind == EntryKind.LEADS:
             self.reign_us = self.kernel.now_us
             self.reigns.leads(reference.sessions, self.reign_us)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Classes as users write them, which run on the simulated replicas; and plainly, to judge what came of it there."""
+"""Classes as users write them, which run in the simulated hosts; and plainly, to judge what came of it there."""
 
 from __future__ import annotations
 
@@ -32,6 +32,11 @@ class Depot:
         self.goods.clear()
         self.given["nobody"] = item
         raise LookupError(item)
+
+    def crash(self) -> str:
+        """Stands for one that ends its process: see `class_hosts`."""
+        self.goods.clear()
+        return "crashed"
 
     @reads
     def sight(self) -> list[object]:

@@ -39,6 +39,8 @@ class Shared(Workload):
     def _use(self, shared: calls.Target, luck: random.Random) -> Generator[Ask, Outcome, Outcome]:
         if luck.random() < 0.15:
             return (yield Ask(shared, "look", SIGHT, calls.READ))
+        if luck.random() < 0.01:
+            return (yield Ask(shared, "reset", (), calls.CALL))
         name, values, manner = self._drawn(luck)
         patience = luck.choice((0.05, 0.5, 3.0)) if manner.parks else None
         return (yield Ask(shared, "call", (name, DATA.dumps(values)), manner, patience))
@@ -61,6 +63,8 @@ class Storing(Shared):
     def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.Manner]:
         self._items += 1
         drawn = luck.random()
+        if drawn < 0.02:
+            return "crash", [], calls.CALL
         if drawn < 0.1:
             return "spoil", [self._items], calls.CALL
         return ("put", [self._items], calls.CALL_GUARDED) if drawn < 0.55 else ("take", [], calls.CALL_GUARDED)

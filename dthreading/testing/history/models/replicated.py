@@ -11,9 +11,9 @@ import importlib
 import pickle
 from typing import Any, ClassVar, Final
 
-from dthreading.objects import marks
 from dthreading.testing.history.models.base import Answers, Model
 from dthreading.testing.history.recorded import Call, Error
+from dthreading.wire.classes import marks
 
 __all__ = ["Replicated", "name_of"]
 

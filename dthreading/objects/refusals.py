@@ -1,32 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What methods of a replicated class may not be or do, though it is fine Python: callers could not use them, or would
-wait for something that never comes, or the group would not keep what they do.
+"""What a replicated class may not be or do, though it is fine Python: the group would not keep what it changes, callers
+could not use it, or they would wait for something that never comes. What no text shows, its host finds out.
 """
 
 from __future__ import annotations
 
 import ast
+import dis
 import inspect
+import sys
+from collections import deque
 from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading.objects.bare import SHARED
-from dthreading.objects.source import functions_of, is_constant
-from dthreading.wire.classes.grammar import Refusal
+from dthreading.objects.bare import is_own
+from dthreading.objects.source import closed_over, is_changed
+from dthreading.wire.classes.data import made_of
+from dthreading.wire.classes.marks import is_public, parameters_of, signature_of
+from dthreading.wire.classes.trees import Refusal
 
 __all__ = ["MUTABLE", "check_attributes", "check_methods", "check_stores"]
 
-MUTABLE: Final = (list, dict, set, bytearray)
+MUTABLE: Final = (list, dict, set, bytearray, deque)
 
 _MANAGING: Final = contextmanager(lambda: iter(())).__code__
 """What `@contextmanager` makes of any function."""
 
+_WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
+"""What runs while classes are made, alike in each host."""
+
 
 def check_methods(cls: type) -> None:
-    """Raises Refusal for the first one."""
+    """Raises Refusal for the first thing that callers could not use."""
+    if (data := made_of(cls)) or issubclass(cls, tuple):
+        name = (data or tuple).__name__
+        raise Refusal(f"{cls.__name__} is a kind of {name}, whose own methods cannot be called there: keep one on self")
     for name in dir(cls):
-        method = inspect.getattr_static(cls, name)
+        method = inspect.getattr_static(cls, name, None)
         if isinstance(method, FunctionType) and (why := _flaw(method, cls)):
             code = inspect.unwrap(method).__code__
             raise Refusal(why, code.co_firstlineno, code.co_filename)
@@ -39,16 +50,20 @@ def _flaw(method: FunctionType, cls: type) -> str:
             f"{name}() would return a context manager, which cannot be sent: write it outside of the class, as a"
             " function that calls one method before and another one after"
         )
+    if (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)) and is_public(name):
+        return f"calls of an object happen one after the other, so write {name}() without async"
+    if variable := _kept_around(method, cls):
+        return f"{name}() changes the variable {variable} around it, which the group does not keep: keep it on self"
     if (guard := marks.get("when")) is not None:
-        has = list(inspect.signature(method).parameters)[1:]
-        if missing := [one for one in list(inspect.signature(guard).parameters)[1:] if one not in has]:
+        has = [one.name for one in parameters_of(method)]
+        if missing := [one.name for one in parameters_of(guard) if one.name not in has]:
             return f"the guard of {name}() asks for {missing[0]!r}, and the method's arguments are: " + (
                 ", ".join(has) or "none"
             )
     for mark, given in (("at", ()), ("left", ("",))):
         if mark in marks:
             try:
-                inspect.signature(method).bind(None, *given)
+                signature_of(method).bind(None, *given)
             except TypeError:
                 wanted = "who has left, and nothing else" if given else "nothing"
                 return f"{name}() is called by itself, as @{mark} says, and given {wanted}"
@@ -62,6 +77,19 @@ def _flaw(method: FunctionType, cls: type) -> str:
     return ""
 
 
+def _kept_around(function: Any, cls: type) -> str:
+    """A variable in which a user's decorator counts or remembers from call to call."""
+    while isinstance(function, FunctionType):
+        code, home = function.__code__, sys.modules.get(function.__globals__.get("__name__", ""))
+        if is_own(home, {"__name__": cls.__module__}):
+            stored = {one.argval for one in dis.get_instructions(code) if one.opname == "STORE_DEREF"}
+            for name, value in closed_over(function).items():
+                if name in stored or (isinstance(value, MUTABLE) and is_changed(name, code.co_filename)):
+                    return name
+        function = getattr(function, "__wrapped__", None)
+    return ""
+
+
 def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
     """Raises Refusal where something is put on a class or module.
 
@@ -71,7 +99,13 @@ def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
         own: the class that it defines.
 
     """
+    early = [one for one in ast.walk(statement) if getattr(one, "name", "") in _WHILE_DEFINED]
+    excused = {node for one in early for node in ast.walk(one)}
     for node in ast.walk(statement):
+        if node in excused:
+            continue
+        if isinstance(node, ast.Global):
+            raise Refusal(f"{node.names[0]} is a global, which the group does not keep: keep it on self", node.lineno)
         if not isinstance(node, ast.Attribute) or isinstance(node.ctx, ast.Load):
             continue
         match node.value:
@@ -86,7 +120,7 @@ def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
 
 
 def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
-    """What all objects of a class would share, and no replica would keep."""
+    """What all objects of a class would share, and the group would not keep."""
     for inner in statement.body:
         targets = inner.targets if isinstance(inner, ast.Assign) else [getattr(inner, "target", None)]
         for name in [target.id for target in targets if isinstance(target, ast.Name)]:
@@ -94,16 +128,12 @@ def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
             if type(value) is object:
                 why = f"{cls.__name__}.{name} is an object(), which cannot be sent from there: make it above the class"
                 raise Refusal(why, inner.lineno)
-            if isinstance(value, MUTABLE) and not (
-                name.startswith("__") or (type(value) in SHARED and is_constant(name, file))
-            ):
-                kind = type(value).__name__
-                why = f"{cls.__name__}.{name} is a {kind} that all its objects would share: make it in __init__"
-                why += f" (or call it {name.upper()} if it never changes)" if not name.isupper() else ""
-                raise Refusal(why, inner.lineno)
-    for function in functions_of(cls):
-        for default in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
-            if isinstance(default, MUTABLE):
-                kind = type(default).__name__
-                why = f"a default of {function.__name__}() is a {kind} that all calls would share: use None"
-                raise Refusal(why, function.__code__.co_firstlineno)
+            if isinstance(value, MUTABLE) and is_changed(name, file) and not _is_each_ones(name, statement):
+                why = f"{cls.__name__}.{name} is a {type(value).__name__} that all its objects would share, and the"
+                raise Refusal(f"{why} group does not keep: make it in __init__", inner.lineno)
+
+
+def _is_each_ones(name: str, statement: ast.ClassDef) -> bool:
+    """Whether its objects are given one of their own."""
+    stored = [one for one in ast.walk(statement) if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)]
+    return any(one.attr == name for one in stored)

@@ -1,16 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The classes that a group knows, by namespace and name: one version of each, made when somebody needs it."""
+"""The classes that a group knows, by namespace and name: one version of each."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from functools import lru_cache
+from typing import Any, Final
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Program
-
-if TYPE_CHECKING:
-    from replicas.classes.instance import Made
-    from replicas.classes.space import Space
+from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, READY, Program
 
 __all__ = ["CLASSES_MAX", "Catalogue", "Definition"]
 
@@ -24,48 +21,31 @@ REFUSALS_MAX: Final = 8
 class Definition:
     """One class at one version."""
 
-    def __init__(self, namespace: str, version: int, data: bytes, space: Space) -> None:
+    def __init__(self, namespace: str, version: int, data: bytes) -> None:
         program = Program.decode(data)
         self.namespace = namespace
         self.name = program.name
         self.version = version
         self.data = data
-        self.digest = program.digest
-        self._space = space
-        self.is_current = True
-        """No other one has taken its place."""
-        self._made: Made | None = None
-
-    @property
-    def made(self) -> Made:
-        """The class itself."""
-        if self._made is None:
-            from replicas.classes.instance import Made  # noqa: PLC0415 - see `Catalogue.space`
-
-            self._made = Made(self.data, self._space)
-        return self._made
+        self.digest = program.digest if program.parts else ""
+        """Empty: a ready-made class, of which every text is as good as any other."""
+        self.environment = program.origin.environment
+        self.has_timers = b"\xa2at" in data
+        """Whether the word `at` stands in it."""
 
 
 class Catalogue:
-    """All of them, in one space."""
+    """All of them."""
 
     def __init__(self) -> None:
         self.definitions: dict[tuple[str, str], Definition] = {}
         self.refusals: dict[tuple[str, int, bytes], str] = {}
         """Why the latest that were refused were: for whoever has brought them, and no part of the state."""
-        self._space: Space | None = None
 
-    @property
-    def space(self) -> Space:
-        """Loaded when the first class comes: most groups have none, and it takes a megabyte."""
-        if self._space is None:
-            from replicas.classes.space import Space  # noqa: PLC0415
-
-            self._space = Space()
-        return self._space
-
-    def find(self, namespace: str, name: str) -> Definition | None:
-        """The class of that name there."""
+    def find(self, namespace: str, name: str, *, ready: bool = False) -> Definition | None:
+        """The class of that name there. `ready`: the ready-made ones are everywhere."""
+        if ready and name.startswith(f"{READY}."):
+            return _ready_made(name)
         return self.definitions.get((namespace, name))
 
     def present(self, namespace: str, data: bytes) -> Definition | None:
@@ -93,12 +73,10 @@ class Catalogue:
         return why
 
     def _define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> str:
-        from dthreading.wire.classes.grammar import Refusal  # noqa: PLC0415 - see `space`
-
         if len(data) > PROGRAM_BYTES_MAX:
             return f"a class of {len(data)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
         try:
-            coming = Definition(namespace, version, data, self.space)
+            coming = Definition(namespace, version, data)
         except ProtocolError as error:
             return str(error)
         known = self.find(namespace, coming.name)
@@ -106,26 +84,11 @@ class Catalogue:
             return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
         if known is not None and (why := _objection(known, coming, replaces=replaces)):
             return why
-        if known is None or known.digest != coming.digest or known.version != version:
-            try:
-                coming.made  # noqa: B018 - what cannot be made is refused now, not when somebody calls it
-            except Refusal as refusal:
-                return str(refusal)
-            except MemoryError:
-                raise  # says nothing about the class
-            except Exception as error:  # noqa: BLE001 - it is in the log, and would end every replica at every start
-                return f"the class cannot be made: {type(error).__name__}"
+        if known is None or (known.digest, known.version, known.environment) != (
+            coming.digest, version, coming.environment,
+        ):  # fmt: skip
             self.definitions[namespace, coming.name] = coming
-            if known is not None:
-                known.is_current = False
         return ""
-
-    def forget(self, namespace: str, name: str) -> bool:
-        """It is gone; whether it was there."""
-        gone = self.definitions.pop((namespace, name), None)
-        if gone is not None:
-            gone.is_current = False
-        return gone is not None
 
     def dump(self) -> list[tuple[Any, ...]]:
         """As plain values."""
@@ -133,8 +96,13 @@ class Catalogue:
 
     def load(self, namespace: str, version: int, data: bytes) -> None:
         """One of `dump`."""
-        definition = Definition(namespace, version, data, self.space)
+        definition = Definition(namespace, version, data)
         self.definitions[namespace, definition.name] = definition
+
+
+@lru_cache(32)
+def _ready_made(name: str) -> Definition:
+    return Definition("", 1, Program(name, ()).encode())
 
 
 def _objection(known: Definition, coming: Definition, *, replaces: bool) -> str:

@@ -5,11 +5,25 @@
 
 from __future__ import annotations
 
+import inspect
+import sys
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
-__all__ = ["Later", "at", "caller", "left", "present", "reads", "then", "when"]
+__all__ = [
+    "Later",
+    "at",
+    "caller",
+    "is_public",
+    "left",
+    "parameters_of",
+    "present",
+    "reads",
+    "signature_of",
+    "then",
+    "when",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -22,7 +36,7 @@ def when(guard: Callable[..., object]) -> Callable[[F], F]:
         @when(lambda self: self.waiting)
         def take(self) -> str: ...
 
-    The guard is asked on the replicas, again after each call that has changed the object. It may take arguments of the
+    The guard is asked in the group, again after each call that has changed the object. It may take arguments of the
     method, by their names: `@when(lambda self, job: job in self.done)`.
     """
 
@@ -34,8 +48,8 @@ def when(guard: Callable[..., object]) -> Callable[[F], F]:
 
 
 def reads(method: F) -> F:
-    """The method changes nothing, so it is answered without an entry in the log. What it changes all the same is
-    undone.
+    """The method changes nothing, so it is answered without an entry in the log. A call that changes something
+    all the same has one.
     """
     method.__dict__["reads"] = True
     return method
@@ -63,9 +77,10 @@ def at(moment: Callable[[Any], float | datetime | None]) -> Callable[[F], F]:
 
 
 class _Present:
-    """Who calls, where a class runs plainly."""
+    """Who calls."""
 
     caller = ""
+    was_asked = False
 
 
 present = _Present()
@@ -75,6 +90,7 @@ def caller() -> str:
     """The process that calls: the number of its session, as `dthreading locks` shows it. All its threads have the
     same, and it has another one when its session was lost.
     """
+    present.was_asked = True
     return present.caller
 
 
@@ -91,3 +107,33 @@ def then(method: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
     """The same caller goes on waiting at that method, and gets what it returns."""
     later: Any = Later(method, arguments, named)
     return later  # type: ignore[no-any-return]
+
+
+_OPERATORS: Final = "add sub mul truediv floordiv mod divmod pow and or xor lshift rshift matmul".split()  # noqa: SIM905
+_OTHERS: Final = """enter exit len iter next reversed contains getitem setitem delitem lt le gt ge bool int float index
+    str call neg pos invert abs round floor ceil trunc bytes complex""".split()  # noqa: SIM905
+_CALLED: Final = frozenset(
+    f"__{name}__" for name in (*_OTHERS, *(f"{way}{name}" for way in ("", "r", "i") for name in _OPERATORS))
+)
+
+
+def is_public(name: str) -> bool:
+    """Whether callers may call it, also by what Python makes of `config["port"]` or `count += 1`. The other special
+    methods say something of the proxy, or begin the object.
+    """
+    return not name.startswith("_") or name in _CALLED
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Its signature, also where its annotations name what is not there."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415
+
+        return inspect.signature(function, annotation_format=Format.STRING)
+    return inspect.signature(function)
+
+
+def parameters_of(method: Callable[..., Any]) -> list[inspect.Parameter]:
+    """Those behind `self`. A call travels as one value for each."""
+    found = list(signature_of(method).parameters.values())
+    return found if found and found[0].kind is inspect.Parameter.VAR_POSITIONAL else found[1:]

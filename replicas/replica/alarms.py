@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects that have something to do by themselves, and when. The time comes as a log entry; nothing here looks at a
-clock.
-"""
+"""When each of many things wants to be looked at next."""
 
 from __future__ import annotations
 
@@ -36,10 +34,10 @@ class Alarms:
             heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def take(self, now_ms: int, most: int) -> list[int]:
+    def take(self, now_ms: int) -> list[int]:
         """Those that are due, in the order of their times; they are not woken again unless they ask for it."""
         taken: list[int] = []
-        while len(taken) < most and (due := self.next_ms) is not None and due <= now_ms:
+        while (due := self.next_ms) is not None and due <= now_ms:
             _, number = heappop(self._heap)
             del self._due[number]
             taken.append(number)

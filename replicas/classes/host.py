@@ -1,0 +1,231 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A host without its I/O: takes what a leader says, and says for one object at a time what has come of it."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from replicas.classes import former
+from replicas.classes.images import Image, Refusal
+from replicas.classes.instance import Instance, Spoilt
+from replicas.classes.library import Clock
+from replicas.classes.loading import Loaded
+from replicas.classes.messages import MAKING, Change, Done, Failed, Key, Step, Stored, Word, pack
+
+__all__ = ["Host"]
+
+PROGRAMS_KEPT: Final = 64
+"""So many classes stay loaded for their next objects."""
+
+
+class _Run:
+    """One object, from what the log had of it."""
+
+    def __init__(self, number: int, stored: Stored) -> None:
+        self.number, self.name = number, stored.name
+        self.stored: Stored | None = stored
+        self.written_by = stored.written_by
+        self.instance: Instance | None = None
+        self.refusal: tuple[Any, ...] = ()
+        """Why there is none: the step and the value that each call gets."""
+        self.pending: deque[tuple[Any, ...]] = deque()
+        self.pending += [(Word.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
+
+
+class Host:
+    """See above.
+
+    Args:
+        clock: what classes take for the time.
+        begins: is told what runs next: the run, the key, and the object's name.
+        is_alone: it is a process of its own, whose clock is the machine's.
+
+    """
+
+    def __init__(self, clock: Clock, begins: Callable[[int, Key, str], None], *, is_alone: bool = False) -> None:
+        self._clock, self._begins, self._is_alone = clock, begins, is_alone
+        self._programs: dict[bytes, Loaded] = {}
+        self._runs: dict[int, _Run] = {}
+        self._busy: dict[int, _Run] = {}
+        self._key = MAKING
+
+    def step(self, message: tuple[Any, ...]) -> None:
+        """A word of the leader."""
+        word, number = message[:2]
+        if word == Word.TIME:
+            self._clock.told(message[2])
+        elif word == Word.LOAD:
+            self._runs[number] = self._busy[number] = _Run(number, Stored(*message[2:]))
+        elif word == Word.DROP:
+            self._runs.pop(number, None)
+            self._busy.pop(number, None)
+        elif (run := self._runs.get(number)) is not None:
+            if word == Word.GONE:  # before anything else is run: it would not count
+                run.pending = deque([one for one in run.pending if one[:2] != (Word.CALL, message[2])])
+                if run.instance is not None:
+                    run.instance.gone(message[2])
+                    return
+            run.pending.append((word, *message[2:]))
+            self._busy[number] = run
+
+    @property
+    def due(self) -> bool:
+        """Whether `take` has something to do."""
+        return bool(self._busy)
+
+    def take(self) -> Done | Failed:
+        """Runs a batch of the object whose turn it is."""
+        run = self._busy.pop(next(iter(self._busy)))
+        try:
+            return self._batch(run)
+        except Spoilt as spoilt:
+            self._runs, self._busy = {}, {}
+            return Failed(run.number, self._key, *spoilt.args)
+
+    def _batch(self, run: _Run) -> Done:
+        is_new = run.stored is not None and self._load(run, run.stored)
+        instance = run.instance
+        if instance is None:
+            steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Word.CALL]
+            run.pending.clear()
+            trouble = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
+            return Done(run.number, steps, b"", (), self._now_ms, None, False, False, trouble)
+        loaded = instance.image.loaded
+        loaded.enter()
+        instance.begin()
+        while run.pending or not instance.is_served:
+            if instance.is_full:
+                self._busy[run.number] = run
+                break
+            if not instance.is_served:
+                instance.serve()
+                continue
+            word, *about = run.pending.popleft()
+            if word == Word.CALL:
+                instance.call(*about)
+            elif word == Word.LEFT:
+                instance.left(*about)
+            elif word == Word.RING:
+                if about[0]:
+                    instance.ring()
+                instance.is_served = not instance.waiting
+        change = b""
+        if instance.has_changed or is_new:
+            is_as_made = loaded.is_pure and not instance.has_changed
+            change = pack(Change(run.written_by, is_as_made, *instance.image.change()))
+        asks_again = bool(instance.waiting) and not loaded.is_pure
+        said = instance.steps, change, instance.seen, self._now_ms, instance.due_ms, asks_again
+        instance.has_changed = False
+        instance.steps, instance.seen = [], []
+        return Done(run.number, *said, bool(instance.methods.left), instance.trouble)
+
+    @property
+    def _now_ms(self) -> int:
+        return int(self._clock.time() * 1000 + 0.01)
+
+    # --- from the log to an instance
+
+    def _load(self, run: _Run, stored: Stored) -> bool:
+        """Whether the state is another one than the log has."""
+
+        def begins(key: Key) -> None:
+            self._key = key
+            self._begins(run.number, key, run.name)
+
+        run.stored = None
+        begins(MAKING)
+        try:
+            loaded = self._loaded(stored.program)
+            past = former.replay(stored, self._upgraded, lambda: begins(MAKING))
+            image = self._upgraded(loaded, stored.version, past.stored)
+        except Refusal as refusal:
+            run.refusal = Step.REFUSED, (refusal.args[0], f"{stored.name!r}: {refusal.args[1]}", *refusal.args[2:])
+            return False
+        except _NotMade as failure:
+            run.refusal = Step.ANSWERED, failure.args
+            return False
+        except MemoryError:
+            raise Spoilt("limit", "has run out of memory") from None
+        if past.stored is not stored:
+            image.unlogged()
+        instance = run.instance = Instance(image, self._clock, begins)
+        gone = {one[1] for one in run.pending if one[0] == Word.GONE}
+        instance.steps = [*past.steps]
+        for key, payload in past.stored.waiting:
+            if len(payload) == 2 and key not in gone:
+                instance.waits(key, *payload)
+        known = {key for _, key, _ in past.steps}
+        run.pending = deque([one for one in run.pending if one[0] != Word.CALL or one[1] not in known])
+        run.written_by = stored.version, loaded.digest
+        return past.stored is not stored or not stored.image or run.written_by != stored.written_by
+
+    def _loaded(self, program: bytes) -> Loaded:
+        if program not in self._programs:
+            try:
+                loaded = Loaded(program, self._clock, dates=not self._is_alone, is_alone=self._is_alone)
+            except ModuleNotFoundError as error:
+                why = f"its class needs the package {error.name}: install that for {sys.executable} on each replica"
+                raise Refusal("class_mismatch", why, False) from None
+            except MemoryError:
+                raise
+            except BaseException as error:  # noqa: BLE001 - whatever the user's text raises
+                raise Refusal("class_mismatch", f"its class cannot be made: {error!r}"[:500], True) from None
+            if len(self._programs) >= PROGRAMS_KEPT:
+                del self._programs[next(iter(self._programs))]
+            self._programs[program] = loaded
+        return self._programs[program]
+
+    @staticmethod
+    def _upgraded(loaded: Loaded, version: int, stored: Stored) -> Image:
+        """The instance of that class: made, or restored and brought up to its version. It is captured."""
+        loaded.enter()
+        image, old = Image(loaded), stored.written_by[0]
+        if not (stored.image or stored.rows):
+            image.me = _made(loaded, stored.made_of)
+            image.capture(sys.maxsize)
+            return image
+        doing = "its state does not fit the class any more:"
+        try:
+            if stored.image:
+                image.load(stored.image, stored.tables)
+            else:
+                image.me = former.restored(stored.rows, loaded)
+            if old < version and hasattr(loaded.cls, "upgrade"):
+                doing = f"its state is of version {old}, and upgrade() raised"
+                image.me.upgrade(old)
+            elif stored.written_by[1] != loaded.digest:
+                _complete(image.me, loaded, stored.made_of)
+        except MemoryError:
+            raise
+        except BaseException as error:  # noqa: BLE001 - whatever the user's text raises
+            module, line = loaded.place_of(error)
+            place = f" ({module}, line {line})" if line else ""
+            raise Refusal("class_mismatch", f"{doing} {error!r}"[:500] + place, True) from None
+        if stored.rows or stored.written_by != (version, loaded.digest):
+            image.capture(sys.maxsize)
+        return image
+
+
+class _NotMade(Exception):
+    """`__init__` has raised something; the arguments are what its caller hears."""
+
+
+def _made(loaded: Loaded, made_of: bytes) -> Any:
+    try:
+        arguments, named = loaded.data.loads(made_of)
+        return loaded.cls(*arguments, **named)
+    except MemoryError:
+        raise
+    except Exception as error:  # noqa: BLE001 - its caller gets it
+        raise _NotMade(*loaded.data.dumps_error(error, 64 * 1024), *loaded.place_of(error)) from None
+
+
+def _complete(me: Any, loaded: Loaded, made_of: bytes) -> None:
+    """A class was edited, and does not say how to take a state over: it gets what its `__init__` makes besides."""
+    with contextlib.suppress(_NotMade, TypeError):  # it takes other arguments now, or has no `__dict__`
+        for name, value in vars(_made(loaded, made_of)).items():
+            vars(me).setdefault(name, value)

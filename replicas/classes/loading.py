@@ -1,0 +1,203 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program made into modules and classes. Each has modules of its own, so two texts of one module can live side by
+side.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import os
+import sys
+from collections import deque
+from collections.abc import Iterator
+from enum import Enum
+from importlib.machinery import SourceFileLoader
+from types import CodeType, FunctionType, ModuleType, SimpleNamespace
+from typing import Any, Final
+
+from dthreading.wire.classes import trees
+from dthreading.wire.classes.data import Data, is_record
+from dthreading.wire.classes.program import READY, Program
+from replicas.classes.library import Clock, constant_copy, stable_hash, stand_ins
+from replicas.classes.tables import is_immutable
+
+__all__ = ["Loaded"]
+
+_PURE: Final = frozenset({
+    "abc", "bisect", "collections", "contextlib", "copy", "dataclasses", "decimal", "dthreading", "enum", "fractions",
+    "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "re", "statistics", "string", "typing",
+})  # fmt: skip
+"""Modules that know neither time nor chance."""
+
+_CONSTANT: Final = frozenset({list, dict, set})
+_CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace)
+
+
+class _Constant:
+    """Stands in a class in the place of a list, dict or set with a name in capitals."""
+
+    def __init__(self, value: Any) -> None:
+        self._value = value
+
+    def __get__(self, owner: object, cls: type | None = None) -> Any:
+        return constant_copy(self._value)
+
+
+class Loaded:
+    """One program. Whatever its text raises is raised.
+
+    Args:
+        data: what `Program.encode` gave.
+        clock: what it takes for the time.
+        dates: see `stand_ins`.
+        is_alone: nothing else lives in this process, so libraries may find its modules in `sys.modules`.
+
+    """
+
+    def __init__(self, data: bytes, clock: Clock, *, dates: bool, is_alone: bool = False) -> None:
+        program = Program.decode(data)
+        self.digest = program.digest
+        self.is_pure = True
+        """Whether it does the same whenever it is asked the same."""
+        self.modules: dict[str, ModuleType] = {}
+        self._is_alone = is_alone
+        self._stand_ins = stand_ins(clock, dates=dates)
+        self._builtins = {**vars(builtins), "__import__": self._import, "hash": stable_hash}
+        self._builtins |= {"$copy": constant_copy, "$constant": Data({}).loads}
+        self.codes: dict[tuple[str, str], list[CodeType]] = {}
+        """By module and qualified name, all functions that stand in its text."""
+        if program.parts:
+            self._run([(part.module, _compiled(part.module, part.tree)) for part in program.parts])
+        else:
+            self._run([(READY, _ready_made())])
+            self.is_pure = True
+        self.things: dict[str, Any] = {}
+        """Classes and functions, by the names under which they are kept."""
+        for name, module in self.modules.items():
+            self._note(name, vars(module), name)
+        self.classes = {name: one for name, one in self.things.items() if isinstance(one, type)}
+        self.cls: type = self.classes[program.name]
+        self.data = Data({**dict(self._records()), **self.classes}, answers=True)
+        self._settle(program.origin.constants)
+        for name, module in self._stand_ins.items():
+            self.things |= {f"{name}.{own}": one for own, one in vars(module).items() if not own.startswith("_")}
+        self.names = {id(one): name for name, one in reversed(self.things.items())}
+        self.outside = dict(self._outside())
+        """What could change and is on no `self`, by where it is."""
+
+    # --- running its text
+
+    def _run(self, parts: list[tuple[str, CodeType]]) -> None:
+        for name, code in parts:
+            if name not in self.modules:
+                self.modules[name] = ModuleType(name)
+                vars(self.modules[name])["__builtins__"] = self._builtins
+            for inner in _codes(code):
+                self.codes.setdefault((name, inner.co_qualname), []).append(inner)
+        self.enter()
+        while parts:  # where texts need each other, a statement may stand before what it builds on
+            later, errors = [], []
+            for name, code in parts:
+                try:
+                    exec(code, vars(self.modules[name]))  # noqa: S102 - who may add classes is trusted
+                except (NameError, ImportError) as error:
+                    later.append((name, code))
+                    errors.append(error)
+            if len(later) == len(parts):
+                raise errors[0]
+            parts = later
+
+    def _import(self, name: str, names: Any = None, inner: Any = None, wanted: Any = (), level: int = 0) -> Any:
+        if wanted and name in self.modules:
+            return self.modules[name]
+        if name.partition(".")[0] not in _PURE:
+            self.is_pure = False
+        if name in self._stand_ins and not level:
+            return self._stand_ins[name if wanted else name.partition(".")[0]]
+        return builtins.__import__(name, names, inner, wanted, level)
+
+    def enter(self) -> None:
+        """Its code runs next."""
+        for name, module in self.modules.items() if self._is_alone else ():
+            if getattr(sys.modules.get(name), "__spec__", None) is None and name not in {"__main__", READY}:
+                sys.modules[name] = module
+
+    # --- what is in it
+
+    def _note(self, module: str, names: dict[str, Any] | Any, owner: str) -> None:
+        for name, value in names.items():
+            path = f"{owner}.{name}"
+            if isinstance(value, Enum) and type(value).__name__ == name:  # `MISSING = object()`
+                value = type(value)  # noqa: PLW2901 - it has taken the name of its class
+            if isinstance(value, type) and value.__module__ == module and not name.startswith("$"):
+                if owner == module or value.__qualname__.endswith(f".{name}"):
+                    self.things[path] = value
+                    self._note(module, vars(value), path)
+            elif isinstance(function := getattr(value, "__func__", value), FunctionType):
+                self.things[path] = function
+
+    def _records(self) -> Iterator[tuple[str, type]]:
+        """Dataclasses, enums and named tuples of installed packages."""
+        for module in self.modules.values():
+            for value in vars(module).values():
+                if is_record(value) and value.__module__ not in self.modules:
+                    yield f"{value.__module__}.{value.__qualname__}", value
+
+    def _settle(self, constants: dict[str, bytes]) -> None:
+        for path, value in constants.items():
+            owner, _, name = path.rpartition(".")
+            setattr(self.classes[owner], name, self.data.loads(value))
+        for cls in self.classes.values():
+            for name, value in [*vars(cls).items()]:
+                if type(value) in _CONSTANT and name.isupper():
+                    setattr(cls, name, _Constant(value))
+
+    def _outside(self) -> Iterator[tuple[str, Any]]:
+        owners = [(name, vars(module)) for name, module in self.modules.items()]
+        owners += [(name, vars(cls)) for name, cls in self.classes.items() if not issubclass(cls, Enum | tuple)]  # type: ignore[misc]
+        for owner, names in owners:
+            for name, value in names.items():
+                is_copied = type(value) in _CONSTANT and name.isupper()
+                is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names  # else a library's own matter
+                if is_ours and not (is_copied or is_immutable(value) or name.startswith("__")):
+                    yield f"{owner}.{name}", value
+        for name, function in self.things.items():
+            if isinstance(function, FunctionType) and function.__globals__.get("__builtins__") is self._builtins:
+                for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
+                    if type(value) in _CONSTANT:
+                        yield f"a default of {name}()", value
+                for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+                    with contextlib.suppress(ValueError):  # it is empty
+                        if not callable(cell.cell_contents):
+                            yield f"the variable {variable} around {name}()", cell
+
+    def place_of(self, error: BaseException) -> tuple[str, int]:
+        """The module and line of its own text where that was raised, or passed last."""
+        place, trace = ("", 0), error.__traceback__
+        while trace is not None:
+            if trace.tb_frame.f_builtins is self._builtins:
+                place = trace.tb_frame.f_globals["__name__"], trace.tb_lineno
+            trace = trace.tb_next
+        return place
+
+
+def _compiled(module: str, tree: Any) -> CodeType:
+    file = f"{module.replace('.', '/')}.py"
+    return compile(ast.Module([trees.tree(tree)], []), file, "exec", dont_inherit=True, optimize=0)
+
+
+def _ready_made() -> CodeType:
+    """The module as it is installed here. To import it would bring all that a client needs."""
+    file = os.path.join(sys.modules["dthreading"].__path__[0], "objects", "ready.py")  # noqa: PTH118
+    code = SourceFileLoader(READY, file).get_code(READY)
+    assert code is not None
+    return code
+
+
+def _codes(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _codes(constant)

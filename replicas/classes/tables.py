@@ -1,0 +1,306 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Large dicts, kept entry by entry. A table knows which entries somebody has had in his hands since the last image, and
+only those are pickled again.
+
+That is right for an entry that shares nothing changeable with the rest of the object. One that does is *resident*: it
+is pickled with the rest, each time. Which is which is seen by counting references, the one thing here that relies on
+CPython.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable, ItemsView, Iterator, ValuesView
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+__all__ = ["ATOMS", "TABLES", "Book", "Table", "is_immutable"]
+
+ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+_VALUES: Final = ATOMS | {date, datetime, time, timedelta, timezone, Decimal, Fraction, UUID, range, ModuleType}
+_NOTHING: Final[Any] = object()
+
+
+def is_immutable(value: Any) -> bool:
+    """Whether nobody could tell it from a copy."""
+    kind = type(value)
+    if kind in _VALUES or isinstance(value, type | Enum):
+        return True
+    if isinstance(value, tuple | frozenset):
+        return not getattr(value, "__dict__", None) and all(map(is_immutable, value))
+    if kind is FunctionType or kind is BuiltinFunctionType:
+        return not getattr(value, "__closure__", None) and is_immutable(getattr(value, "__self__", None))
+    how = getattr(kind, "__dataclass_params__", None)
+    return (
+        how is not None
+        and how.frozen
+        and all(is_immutable(getattr(value, one, 0)) for one in kind.__dataclass_fields__)
+    )
+
+
+class _Row(NamedTuple):
+    """An entry as the last image has it."""
+
+    serial: int
+    key: Any
+    piece: bytes
+    """Key and value, pickled. Empty: it is resident."""
+
+
+class Book:
+    """What is known of one table."""
+
+    def __init__(self, table: Any, base: Any, number: int) -> None:
+        self.table, self.base, self.number = table, base, number
+        self.rows: dict[Any, _Row] = {}
+        self.mutable: set[Any] = set()
+        """Keys whose values may change unseen."""
+        self.resident: dict[Any, None] = {}
+        self.touched: dict[Any, None] = {}
+        """Keys of entries that may have changed; those that are new stand in their order."""
+        self.gone: set[Any] = set()
+        self._serial = 0
+        self._prepared: dict[Any, _Row] = {}
+
+    # --- to an image, in two steps, between which the rest of the object may turn out not to be fit for one
+
+    def prepare(self, dumps: Callable[[Any], bytes], root: object) -> int:
+        """Pickles what was touched; returns how many bytes of it are new."""
+        prepared, size = {}, 0
+        for key in self.touched:
+            row = None if key in self.gone else self.rows.get(key)
+            if row is None:
+                self._serial += 1
+                row = _Row(self._serial, key, b"?")
+            is_alone = is_immutable(key) and self._is_alone(key, root)
+            piece = dumps((row.key, self.base.__getitem__(self.table, key))) if is_alone else b""
+            if piece != row.piece:
+                prepared[key] = _Row(row.serial, row.key, piece)
+                size += len(piece)
+        self._prepared = prepared
+        return size
+
+    def residents(self) -> list[tuple[int, Any, Any]]:
+        """Serial, key and value of those that the image itself is to hold."""
+        rows = [self.rows[key] for key in self.resident if key not in self.gone and key not in self._prepared]
+        rows += [row for row in self._prepared.values() if not row.piece]
+        return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
+
+    def commit(self) -> dict[int, bytes | None]:
+        """The image is taken; returns what has changed, by serial."""
+        changed: dict[int, bytes | None] = {}
+        for key in self.gone:
+            if (row := self.rows.pop(key, None)) is not None:
+                changed[row.serial] = None
+                self.mutable.discard(key)
+                self.resident.pop(key, None)
+        for row in self._prepared.values():
+            changed[row.serial] = row.piece
+            self._enter(row, self.base.__getitem__(self.table, row.key))
+        self.touched, self.gone, self._prepared = {}, set(), {}
+        return changed
+
+    def _enter(self, row: _Row, value: Any) -> None:
+        self.rows[row.key] = row
+        (self.mutable.discard if row.piece and is_immutable(value) else self.mutable.add)(row.key)
+        if row.piece:
+            self.resident.pop(row.key, None)
+        else:
+            self.resident[row.key] = None
+
+    def _is_alone(self, key: Any, root: object) -> bool:
+        """Whether nobody but the table refers to any part of that value which can change."""
+        if is_immutable(self.base.__getitem__(self.table, key)):
+            return True
+        # An empty list shows how many references the counting itself makes, on this interpreter.
+        start: list[Any] = [self.base.__getitem__(self.table, key), []]
+        parts, inside = _parts(start, root)
+        outside = [sys.getrefcount(part) - inside[id(part)] for part in parts]
+        return bool(parts) and sum(outside) == len(outside) * outside[0] + 1
+
+    # --- and back
+
+    def fill(self, pieces: dict[int, bytes], residents: Any, loads: Callable[[bytes], Any]) -> None:
+        """Makes the table what an image says."""
+        held = {serial: (key, value) for serial, key, value in residents}
+        self.base.clear(self.table)
+        self.rows, self.mutable, self.resident, self.touched, self.gone = {}, set(), {}, {}, set()
+        for serial, piece in pieces.items():
+            key, value = loads(piece) if piece else held[serial]
+            self.base.__setitem__(self.table, key, value)
+            self._enter(_Row(serial, key, piece), value)
+        self._serial, self._prepared = max(self._serial, max(pieces, default=0)), {}
+
+    def undo(self, residents: Any, loads: Callable[[bytes], Any]) -> None:
+        """Makes it what the last image says, of which these are the residents, loaded anew."""
+        table, base, rows = self.table, self.base, self.rows
+        if not all(map(is_immutable, self.resident)):
+            self.fill({row.serial: row.piece for row in rows.values()}, residents, loads)
+            return
+        for key in (*self.touched, *self.gone):
+            row = rows.get(key)
+            if row is not None:
+                base.__setitem__(table, key, loads(row.piece)[1] if row.piece else None)
+            elif key in table:
+                base.__delitem__(table, key)
+        for _, key, value in residents:
+            base.__setitem__(table, key, value)
+        if any(key in rows for key in self.gone):  # what comes back has to stand where it stood
+            values = dict(dict.items(table))
+            base.clear(table)
+            for key in rows:
+                base.__setitem__(table, key, values[key])
+        self.touched, self.gone, self._prepared = {}, set(), {}
+
+
+def _parts(start: list[Any], root: object) -> tuple[list[Any], dict[int, int]]:
+    """All that can change below `start`, its last element first, and how often each is referred to from there. Nothing
+    where it leads to what is no part of one entry.
+    """
+    value, probe = start
+    parts, inside = [probe, value], {id(probe): 1, id(value): 1}
+    for part in parts:
+        if part is root or isinstance(part, Table | FunctionType):
+            return [], {}
+        for inner in gc.get_referents(part):
+            if type(inner) in ATOMS:
+                continue
+            if id(inner) in inside:
+                inside[id(inner)] += 1
+            elif not is_immutable(inner):
+                inside[id(inner)] = 1
+                parts.append(inner)
+    return parts, inside
+
+
+class _Values(ValuesView[Any]):
+    """Hands out each by itself, so that the table knows which."""
+
+    _mapping: Any
+
+    def __reversed__(self) -> Iterator[Any]:
+        return map(self._mapping.__getitem__, reversed(self._mapping))
+
+
+class _Items(ItemsView[Any, Any]):
+    _mapping: Any
+
+    def __reversed__(self) -> Iterator[Any]:
+        return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+
+class Table:
+    """What a table has in common with all others. It does as the dict that it stands for, but that `type()` knows."""
+
+    __slots__ = ()
+
+    base: Any
+    book: Book
+
+    def __new__(cls, *arguments: Any, **named: Any) -> Any:
+        return cls.base(*arguments, **named)  # whoever copies one gets a plain one
+
+    @classmethod
+    def made(cls, number: int) -> Any:
+        """An empty one."""
+        table = cls.base.__new__(cls)
+        table.book = Book(table, cls.base, number)
+        return table
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return self.base
+
+    def __reduce_ex__(self: Any, protocol: Any) -> Any:
+        return self.base, (self.default_factory,) if self.base is defaultdict else (), None, None, iter(self.items())
+
+    def __iter__(self) -> Any:  # else C code would copy the entries without asking for them
+        return self.base.__iter__(self)
+
+    def __getitem__(self, key: Any) -> Any:
+        if key in self.book.mutable and self.base.__contains__(self, key):
+            self.book.touched[key] = None
+        return self.base.__getitem__(self, key)
+
+    def __setitem__(self: Any, key: Any, value: Any) -> None:
+        if key not in self:
+            self.book.touched.pop(key, None)
+        self.book.touched[key] = None
+        self.base.__setitem__(self, key, value)
+
+    def __delitem__(self, key: Any) -> None:
+        self.base.__delitem__(self, key)
+        self.book.gone.add(key)
+        self.book.touched.pop(key, None)
+
+    def get(self: Any, key: Any, default: Any = None) -> Any:
+        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+
+    def values(self: Any) -> Any:
+        return _Values(self) if self.book.mutable else self.base.values(self)
+
+    def items(self: Any) -> Any:
+        return _Items(self) if self.book.mutable else self.base.items(self)
+
+    def setdefault(self: Any, key: Any, default: Any = None) -> Any:
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def pop(self: Any, key: Any, default: Any = _NOTHING) -> Any:
+        if key not in self:
+            if default is _NOTHING:
+                raise KeyError(key)
+            return default
+        value = self[key]
+        del self[key]
+        return value
+
+    def popitem(self: Any, last: bool = True) -> Any:
+        if not self:
+            return self.base.popitem(self)
+        key = next(reversed(self) if last else iter(self))
+        return key, self.pop(key)
+
+    def clear(self: Any) -> None:
+        self.book.gone.update(self)
+        self.book.touched.clear()
+        self.base.clear(self)
+
+    def update(self: Any, /, *others: Any, **named: Any) -> None:
+        if self.base is Counter:
+            for key, count in Counter(*others, **named).items():
+                self[key] += count
+        else:
+            for key, value in dict(*others, **named).items():
+                self[key] = value
+
+    def __ior__(self: Any, other: Any) -> Any:
+        if self.base is Counter:
+            return Counter.__ior__(self, other)
+        self.update(other)
+        return self
+
+
+def _move_to_end(self: Any, key: Any, last: bool = True) -> None:
+    OrderedDict.move_to_end(self, key, last)
+    for moved in (key,) if last else self:  # entries come back in the order of their serials
+        self.book.gone.add(moved)
+        self.book.touched.pop(moved, None)
+        self.book.touched[moved] = None
+
+
+def _table_class(base: type) -> Any:
+    more = {"move_to_end": _move_to_end} if base is OrderedDict else {}
+    return type(base.__name__, (Table, base), {"__slots__": ("book",), "base": base, **more})
+
+
+TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}
+"""By the name of what it stands for, the class of each kind."""
