@@ -99,7 +99,7 @@ class Resource:
     def __init__(self, path: str | os.PathLike[str], initial: Any = None) -> None:
         self.path = Path(path)
         self._file = os.open(path, os.O_CREAT | os.O_RDWR | os.O_APPEND | os.O_CLOEXEC, 0o666)
-        weakref.finalize(self, os.close, self._file)
+        weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write to the last
         self._initial = initial
         self._state = _State(initial)
         self._upto = 0
