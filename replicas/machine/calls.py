@@ -177,7 +177,7 @@ class Calls(State):
 def find_operation(target: Replicated, call: Call) -> Operation:
     """The operation that the call names; raises Refused where there is none, or not with these arguments."""
     operation = target.operations.get(call.operation)
-    if operation is None:
+    if operation is None or operation.since > target.host.limits.machine_version:
         raise Refused("type", f"a {target.kind} has no operation {call.operation!r}")
     misfit = operation.misfit(call.arguments)
     if misfit is not None:

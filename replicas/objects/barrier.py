@@ -44,7 +44,7 @@ class Barrier(Replicated):
         if len(arguments) != 1 or type(arguments[0]) is not int:
             raise Refused("type", "Barrier() takes the number of its parties")
         # Invariants: runner is not None exactly when ACTING, and its session is alive. The entrance is empty unless
-        # ACTING. While FILLING, the payloads of `arrived` are (0, has_action), (1, has_action), ... in order.
+        # ACTING. While FILLING, the payloads of `arrived` are (index, has_action); see `_fill` for the indices.
         self.phase = FILLING
         self.runner: int | None = None
         self.doomed = False
@@ -66,6 +66,11 @@ class Barrier(Replicated):
         parked = call.park(self.arrived, (len(self.arrived), has_action), thread)
         self._fill()
         return parked
+
+    @operation(takes=True, since=3)
+    def meet(self, call: Caller, thread: int) -> Any:
+        """`asyncio.Barrier.wait`: a party that is withdrawn leaves, and the others wait on."""
+        return self.wait(call, False, thread)
 
     @operation
     def action_done(self, call: Caller, ok: bool) -> None:
@@ -107,6 +112,9 @@ class Barrier(Replicated):
     def _fill(self) -> None:
         if len(self.arrived) != self.parties:
             return
+        for index, waiter in enumerate(self.arrived):
+            if waiter.payload[0] != index:  # somebody before it has left
+                waiter.amend((index, waiter.payload[1]))
         for waiter in reversed(self.arrived):
             if waiter.payload[1]:
                 self._act(waiter)
@@ -162,8 +170,13 @@ class Barrier(Replicated):
 
     # --- the door's hooks
 
+    def title(self, waiter: Waiter) -> str:
+        return "Barrier.wait" if waiter.operation.name == "meet" else super().title(waiter)
+
     def withdrawn(self, waiter: Waiter) -> None:
-        if waiter.queue is self.arrived:
+        if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.entrance):
+            super().withdrawn(waiter)
+        elif waiter.queue is self.arrived:
             if self.phase == FILLING:
                 self._break()
             # Else the action runs: the verdict is how it ends.

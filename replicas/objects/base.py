@@ -178,6 +178,8 @@ class Operation:
     """Whether its answer has reached the caller is reported by `Replicated.acknowledged`."""
     takes: bool
     """It may take more of what clients share, so it is refused to who has too much. All others always go through."""
+    since: int
+    """The machine version from which on it is there."""
 
     fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
     """Types of arguments that were found to fit: a short-cut, and no part of any state."""
@@ -209,10 +211,16 @@ class Operation:
 def operation(function: F) -> F: ...
 @overload
 def operation(
-    *, reads: bool = False, undo: bool = False, follow: bool = False, takes: bool = False
+    *, reads: bool = False, undo: bool = False, follow: bool = False, takes: bool = False, since: int = 1
 ) -> Callable[[F], F]: ...
 def operation(
-    function: F | None = None, *, reads: bool = False, undo: bool = False, follow: bool = False, takes: bool = False
+    function: F | None = None,
+    *,
+    reads: bool = False,
+    undo: bool = False,
+    follow: bool = False,
+    takes: bool = False,
+    since: int = 1,
 ) -> F | Callable[[F], F]:
     """Marks a method as callable from the wire.
 
@@ -222,11 +230,12 @@ def operation(
         undo: what it hands out can be taken back by `Replicated.undo`, and is reported by `Replicated.acknowledged`.
         follow: it stands, whoever withdraws it, and is reported all the same.
         takes: it may park, or store something; a client beyond its share is refused it (`Operation.takes`).
+        since: the machine version that has brought it. Before, it is refused as replicas do that do not know it.
 
     """
 
     def mark(marked: F) -> F:
-        marked.__operation__ = (reads, undo, follow, takes)  # type: ignore[attr-defined]
+        marked.__operation__ = (reads, undo, follow, takes, since)  # type: ignore[attr-defined]
         return marked
 
     return mark if function is None else mark(function)
@@ -242,7 +251,7 @@ def _types_of(hint: Any) -> frozenset[type] | None:
 
 
 def _operation_of(name: str, function: Callable[..., Any]) -> Operation:
-    reads, undoable, follow, takes = function.__operation__  # type: ignore[attr-defined]
+    reads, undoable, follow, takes, since = function.__operation__  # type: ignore[attr-defined]
     parameters = list(inspect.signature(function).parameters.values())[2:]  # besides self and call
     hints = get_type_hints(function)
     return Operation(
@@ -255,6 +264,7 @@ def _operation_of(name: str, function: Callable[..., Any]) -> Operation:
         undoable=undoable,
         followed=undoable or follow,
         takes=takes,
+        since=since,
     )
 
 

@@ -96,6 +96,11 @@ class SimpleQueue(Replicated):
         self._enter(priority, item, call.session)
         return None
 
+    @operation(undo=True, takes=True, since=3)
+    def offer(self, call: Caller, item: bytes, priority: Any, thread: int) -> Any:
+        """A put that an undo takes back, unless somebody has got the item. Answers its priority and serial."""
+        return self.put(call, True, item, priority, thread) or (self.check_priority(priority), self.serial)
+
     @operation(undo=True)
     def get(self, call: Caller, blocking: bool, thread: int = 0) -> Any:
         """Answers the item."""
@@ -156,7 +161,7 @@ class SimpleQueue(Replicated):
             except Refused as refusal:
                 waiter.refuse(refusal)
             else:
-                waiter.answer(None)
+                waiter.answer((priority, self.serial) if waiter.operation.undoable else None)
 
     def _hand(self, session: int, lane: int, thread: int, entry: Entry) -> None:
         if session not in self.deliveries:
@@ -184,6 +189,14 @@ class SimpleQueue(Replicated):
                 return
             self._answer_getter(waiter, entry)
 
+    def _take_out(self, priority: Any, serial: int) -> None:
+        """As if that item had never been put, if it is still here."""
+        entry = self.store.take_out(priority, serial)
+        if entry is not None:
+            self.weigh(entry[3], -len(entry[2]))
+            self._let_in()  # first: joiners are not to see a moment without tasks
+            self._lessen(1)
+
     def weigh(self, putter: int, n: int) -> None:
         """So many bytes more are kept here of what that session has put."""
         add(self.stored, putter, n)
@@ -201,12 +214,18 @@ class SimpleQueue(Replicated):
 
     # --- the door's hooks
 
+    def title(self, waiter: Waiter) -> str:
+        return f"{self.kind}.put" if waiter.queue is self.putters else super().title(waiter)
+
     def withdrawn(self, waiter: Waiter) -> None:
         code = "empty" if waiter.queue is self.getters else "full"
         waiter.leave()
         waiter.refuse(Refused(code))
 
     def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+        if operation == "offer":
+            self._take_out(*answer)
+            return
         entries = self.deliveries.taken_back(session, lane)
         self._no_longer_kept(entries)
         self._unstake_if_done(session)

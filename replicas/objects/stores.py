@@ -22,6 +22,10 @@ ROW: Final = slice(3)
 BLOCK_MAX: Final = 1024
 """The longest block of `Sorted`: inserting moves at most this many pointers, and a million entries are 2000 blocks."""
 
+OLDER_MAX: Final = 1024
+"""So many older entries are passed in search of one that is to be taken out. Only what came back lies above it, and one
+that is gone must not cost a look at a million."""
+
 
 class Store(Protocol):
     """What a queue needs of its order. `append` may raise TypeError, and then has changed nothing."""
@@ -30,12 +34,26 @@ class Store(Protocol):
     def append(self, entry: Entry) -> None: ...
     def pop(self) -> Entry: ...
     def put_back(self, entries: list[Entry]) -> None: ...
+    def take_out(self, priority: Any, serial: int) -> Entry | None: ...
     def dump_rows(self) -> Iterable[Any]: ...
     def load_row(self, row: Any) -> None: ...
 
 
 def _entry_of(row: tuple[Any, int, bytes]) -> Entry:
     return (*row, 0)
+
+
+def _take_out(entries: deque[Entry] | list[Entry], serial: int) -> Entry | None:
+    """The entry of that serial, if it is there; the latest are at the end."""
+    older = 0
+    for back, entry in enumerate(reversed(entries), 1):
+        if entry[1] == serial:
+            del entries[-back]
+            return entry
+        older += entry[1] < serial
+        if older > OLDER_MAX:
+            break
+    return None
 
 
 class Fifo:
@@ -56,6 +74,9 @@ class Fifo:
     def put_back(self, entries: list[Entry]) -> None:
         """To the head, the first of them first."""
         self._entries.extendleft(reversed(entries))
+
+    def take_out(self, priority: Any, serial: int) -> Entry | None:  # noqa: ARG002 - of `Sorted`
+        return _take_out(self._entries, serial)
 
     def dump_rows(self) -> Iterable[Any]:
         return (entry[ROW] for entry in list(self._entries))
@@ -82,6 +103,9 @@ class Lifo:
     def put_back(self, entries: list[Entry]) -> None:
         """To the top, the first of them topmost."""
         self._entries.extend(reversed(entries))
+
+    def take_out(self, priority: Any, serial: int) -> Entry | None:  # noqa: ARG002 - of `Sorted`
+        return _take_out(self._entries, serial)
 
     def dump_rows(self) -> Iterable[Any]:
         return (entry[ROW] for entry in list(self._entries))
@@ -136,6 +160,22 @@ class Sorted:
             except TypeError:
                 self._blocks.appendleft([entry])
                 self._length += 1
+
+    def take_out(self, priority: Any, serial: int) -> Entry | None:
+        """That entry, if it is there."""
+        before = (priority, serial, b"", -1)
+        try:
+            index = bisect_left(self._blocks, before, key=_last)
+            block = self._blocks[index]
+            position = bisect_left(block, before)
+        except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another sort
+            return None
+        if block[position][1] != serial:
+            return None
+        if len(block) == 1:
+            del self._blocks[index]
+        self._length -= 1
+        return block.pop(position)
 
     def dump_rows(self) -> Iterable[Any]:
         """Each entry, and whether it begins a block."""

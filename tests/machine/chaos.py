@@ -130,7 +130,7 @@ class Chaos:
 
     def operation(self, kind: str) -> str:
         """What is to be called at an object of that kind."""
-        operation = self.random.choice(sorted(KINDS[kind].operations))
+        operation = self.random.choice(sorted(name for name, one in KINDS[kind].operations.items() if one.since == 1))
         if self.random.random() < 0.6:
             operation = {"Barrier": "wait", "Event": "wait"}.get(kind, operation)
         return operation

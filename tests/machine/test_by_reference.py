@@ -25,7 +25,9 @@ from dthreading.wire.messages import Lifetime
 from replicas.machine import commands
 from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
-from replicas.paxos.values import Entry, EntryKind
+from replicas.objects import KINDS
+from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.paxos.values import Configuration, Entry, EntryKind
 from tests.machine.chaos import OBJECTS, Chaos, check
 from tests.sim.checkers.judging import judged
 from tests.sim.checkers.lock_models import Condition, Lock
@@ -276,6 +278,34 @@ class Deleted(Users):
                 self.calls.append(call)
                 return call
         return None
+
+
+class Coroutines(Users):
+    """Half of those who put, or come to a barrier, do so as coroutines do."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.machine = Machine(Configuration("c", 0, (), Limits(machine_version=MACHINE_VERSION).to_settings()))
+        theirs = [known for known in OBJECTS if known[0] == "Barrier" or known[0].endswith("Queue")]
+        self.objects = [theirs[seed % len(theirs)]]
+
+    def operation(self, kind: str) -> str:
+        operation = super().operation(kind)
+        newer = {"put": "offer", "wait": "meet"}.get(operation)
+        return newer if newer in KINDS[kind].operations and self.random.random() < 0.5 else operation
+
+    def _arguments(self, session: int, meaning: object, operation: str) -> tuple[object, ...]:
+        if operation == "offer":
+            return super()._arguments(session, meaning, "put")[1:]
+        return (0,) if operation == "meet" else super()._arguments(session, meaning, operation)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_machine_does_as_the_reference_for_coroutines(seed: int) -> None:
+    """A put that is taken back and a party that leaves, among threads and through snapshots."""
+    users = Coroutines(seed)
+    for _ in users.entries(LENGTH):
+        check(users.machine)
 
 
 @pytest.mark.parametrize("seed", range(LOGS))

@@ -25,7 +25,7 @@ class SimpleQueue(Model):
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
-    undoable = frozenset({"get"})
+    undoable = frozenset({"get", "offer"})
     counts: ClassVar[bool] = False
     """Whether tasks are counted."""
 
@@ -68,6 +68,12 @@ class SimpleQueue(Model):
             return self.park(caller, self.putters, thread, (priority, item))
         self._in(priority, item)
         return None
+
+    def do_offer(self, caller: Caller, item: bytes, priority: Any, thread: int) -> Any:
+        return self.do_put(caller, True, item, priority, thread) or self._receipt(priority)
+
+    def _receipt(self, priority: Any) -> tuple[Any, int]:
+        return (priority if self.kind == "PriorityQueue" else None, self.puts)
 
     def do_get(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
         if self.items:
@@ -130,7 +136,7 @@ class SimpleQueue(Model):
     def _let_in(self) -> None:
         while not self._is_full() and (waiting := self.first(self.putters)) is not None:
             self._in(*waiting.data)
-            self.told(waiting, None)
+            self.told(waiting, self._receipt(waiting.data[0]) if waiting.caller.operation == "offer" else None)
 
     def _hand(self, session: int, lane: int, thread: int, item: Any) -> None:
         self.handed.append(Handed(session, lane, thread, item))
@@ -193,6 +199,12 @@ class SimpleQueue(Model):
         self._perhaps_nothing(caller.session)
 
     def taken_back(self, caller: Caller, value: Any) -> None:
+        if caller.operation == "offer":
+            for item in [item for item in self.items if item[1] == value[1]]:
+                self.items.remove(item)
+                self._let_in()
+                self._fewer(1)
+            return
         back = self._unheard(caller)
         for handed in back:
             self.handed.remove(handed)

@@ -140,6 +140,9 @@ class Barrier(Model):
         self._full()
         return parked
 
+    def do_meet(self, caller: Caller, thread: int) -> Any:
+        return self.do_wait(caller, False, thread)
+
     def do_action_done(self, caller: Caller, ok: bool) -> None:
         if self.runner != caller.session:
             raise Raises("runtime")
@@ -216,7 +219,9 @@ class Barrier(Model):
             self.refused(waiting, "broken")
 
     def timed_out(self, waiting: Waiting) -> None:
-        if waiting.line is self.inside:
+        if waiting.caller.operation == "meet" and (self.runner is None or waiting.line is self.door):
+            super().timed_out(waiting)
+        elif waiting.line is self.inside:
             if self.runner is None:
                 self._break()
         elif waiting.data[0] in {"wait", "late"}:
