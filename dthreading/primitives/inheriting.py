@@ -21,6 +21,7 @@ child may not have been given the processor yet. So they *travel*, as those do t
 from __future__ import annotations
 
 import os
+import sys
 from typing import Final
 
 from dthreading import config
@@ -37,6 +38,8 @@ __all__ = ["install"]
 
 
 def _before_fork() -> None:
+    if _starts_a_command():
+        return
     _share_all()
     alive = _alive()
     _bring_classes([proxy for proxy in alive if proxy._proxy_kind == "Object" and not proxy._proxy_target.known])
@@ -62,6 +65,18 @@ def _before_fork() -> None:
             "the group did not answer before a fork: of %r, and of %d more, parent and child may use two different"
             " objects", first._proxy_target, len(targets),
         )  # fmt: skip
+
+
+def _starts_a_command() -> bool:
+    """Whether this is uvloop, which runs the hooks of a fork for each subprocess. It has no frames: where a fork has a
+    call, there stands an await, or what runs the loop.
+    """
+    frame = sys._getframe(1).f_back
+    if "uvloop" not in sys.modules or frame is None:
+        return False
+    from opcode import opname  # noqa: PLC0415 - asyncio has imported it
+
+    return opname[frame.f_code.co_code[frame.f_lasti]] == "SEND" or frame.f_globals.get("__name__") == "asyncio.runners"
 
 
 def _bring_classes(unused: list[Proxy]) -> None:
