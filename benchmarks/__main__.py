@@ -35,6 +35,7 @@ NAMES = (
     "newcomer",
     "opcodes",
     "private",
+    "coroutines",
     "objects",
     "traffic",
     "at_rest",

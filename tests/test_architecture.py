@@ -90,6 +90,10 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "dthreading.queue": (
         "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.wire", "dthreading.errors",
     ),
+    "dthreading.asyncio": (
+        "dthreading.asyncio", "dthreading.queue", "dthreading.primitives", "dthreading.connection",
+        "dthreading.session", "dthreading.wire", "dthreading.errors",
+    ),
     "dthreading.commands": (
         "=dthreading", "dthreading.commands", "dthreading.connection", "dthreading.config", "dthreading.projects",
         "dthreading.session", "dthreading.wire", "dthreading.errors",

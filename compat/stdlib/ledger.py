@@ -7,6 +7,7 @@ Strict, so that a test which begins to pass fails the run until its line is stru
 from __future__ import annotations
 
 import functools
+import inspect
 import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -48,4 +49,8 @@ def _copy(test: Any) -> Any:
     def copied(self: Any) -> None:
         test(self)
 
-    return copied
+    @functools.wraps(test)
+    async def awaited(self: Any) -> None:
+        await test(self)
+
+    return awaited if inspect.iscoroutinefunction(test) else copied

@@ -19,7 +19,7 @@ __all__ = ["ReadRole"]
 class ReadRole:
     """The right to read from one connection. Made in the service thread, which has it."""
 
-    __slots__ = ("idle", "is_mine", "lock", "ours", "reader", "turns")
+    __slots__ = ("awaited", "idle", "is_mine", "lock", "ours", "reader", "turns")
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -29,6 +29,8 @@ class ReadRole:
         self.lock.acquire()
         self.ours = True
         """The service thread has it."""
+        self.awaited = False
+        """A coroutine has called since the last answer, and those never read for themselves."""
         self.reader: PendingCall | None = None
         """Whose caller has it."""
         self.turns = 0

@@ -263,6 +263,9 @@ class Keeper:
         role = link.role
         lively = now - self._answered_at < LINGER_S
         self._answered_at = now
+        if role.awaited:
+            role.awaited = False
+            return
         if not lively or not role.ours or now < self._crowded_until or session.in_flight():
             return
         role.leave()

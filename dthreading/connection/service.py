@@ -86,6 +86,7 @@ class Service(Served):
         self._finder = Finder(settings, _luck, self.wake)
         self.dialer = Dialer(self._finder, settings.lease, fresh=present_nonce if settings.embedded else fresh_nonce)
         self._requests: deque[tuple[Callable[[Any], None], Any]] = deque()
+        self._obeying = False
         self._unused = Unused()
         self._reporter = Reporter(settings)
         self._keeper = reading.Keeper()
@@ -99,6 +100,10 @@ class Service(Served):
     def submit(self, call: PendingCall) -> None:
         """Begin this call."""
         self._ask(self._submit, call)
+
+    def is_behind(self) -> bool:
+        """Whether something was asked of the service thread that it has not done yet."""
+        return bool(self._requests) or self._obeying
 
     def interrupted(self, call: PendingCall) -> None:
         """Its caller was struck by an exception, at any step."""
@@ -255,8 +260,10 @@ class Service(Served):
     def _obey(self, now: float) -> None:
         asked = bool(self._requests)
         while self._requests:
+            self._obeying = True
             action, argument = self._requests.popleft()
             action(argument)
+        self._obeying = False
         session = self.session
         # With other words or a keepalive, never because this thread looks who reads: a child that was just forked has
         # to attach what its parent lets go of, and is given time.

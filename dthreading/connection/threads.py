@@ -12,15 +12,17 @@ import os
 import sys
 import threading
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Stands, Where
 from dthreading.wire.places import readable
 
 if TYPE_CHECKING:
+    from asyncio import Task
+    from collections.abc import Iterator
     from types import FrameType
 
-__all__ = ["rename", "renumber", "stands", "thread_token", "token_of"]
+__all__ = ["Ticket", "new_token", "rename", "renumber", "stands", "thread_token", "token_of"]
 
 PLACES_MAX: Final = 8
 """So many lines are told of one thread, innermost first: what it does, and on whose behalf."""
@@ -41,6 +43,28 @@ class _Alive:
         self.ident = _thread.get_ident()
 
 
+class Ticket:
+    """A number of its own for one call of a task, which is to the group as a thread. Who asks where that stands hears
+    of the task, for as long as somebody keeps this.
+    """
+
+    __slots__ = ("__weakref__", "_task", "token")
+
+    def __init__(self, task: Task[Any] | None) -> None:
+        self._task = task and weakref.ref(task)
+        self.token = next(_tokens)
+        _tickets[self.token] = self
+
+    def frames(self) -> list[FrameType]:
+        """Of the task's coroutines, innermost first."""
+        task, frames = self._task and self._task(), []
+        awaited = task and task.get_coro()
+        while (frame := getattr(awaited, "cr_frame", None)) is not None:
+            frames.append(frame)
+            awaited = getattr(awaited, "cr_await", None)
+        return frames[::-1]
+
+
 class _Local(threading.local):
     """What each thread has of its own."""
 
@@ -53,12 +77,18 @@ _tokens: Final = itertools.count(1)
 _promised: Final[dict[int, int]] = {}
 """Numbers of threads that have not asked for theirs yet, by ident."""
 _alive: Final[weakref.WeakValueDictionary[int, _Alive]] = weakref.WeakValueDictionary()
+_tickets: Final[weakref.WeakValueDictionary[int, Ticket]] = weakref.WeakValueDictionary()
 _local = _Local()
 
 
 def thread_token() -> int:
     """The calling thread's number in the replicated state: minted by us, since the system reuses its own."""
     return _local.token
+
+
+def new_token() -> int:
+    """A number that no thread has, for whatever else is to be told apart there."""
+    return next(_tokens)
 
 
 def token_of(ident: int) -> int:
@@ -91,15 +121,18 @@ def renumber() -> int:
 def stands(asked: Where) -> Stands:
     """Where those threads stand. File and line, and nothing of what the program works on."""
     frames = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
-    alive = [_alive.get(token) for token in asked.threads]
-    return Stands(asked.number, tuple([_places(frames.get(one.ident) if one else None) for one in alive]))
+    return Stands(asked.number, tuple([_places(_frames_of(token, frames)) for token in asked.threads]))
 
 
-def _places(frame: FrameType | None) -> tuple[str, ...]:
-    places: list[str] = []
-    while frame is not None and len(places) < PLACES_MAX:
-        file = frame.f_code.co_filename
-        if not file.startswith(_OURS):
-            places.append(f"{readable(file)[-PLACE_CHARACTERS_MAX:]}:{frame.f_lineno}")
+def _frames_of(token: int, innermost: dict[int, FrameType]) -> Iterator[FrameType]:
+    if (ticket := _tickets.get(token)) is not None:
+        yield from ticket.frames()
+    frame = innermost.get(one.ident) if (one := _alive.get(token)) else None
+    while frame is not None:
+        yield frame
         frame = frame.f_back
-    return tuple(places)
+
+
+def _places(frames: Iterator[FrameType]) -> tuple[str, ...]:
+    theirs = itertools.islice((frame for frame in frames if not frame.f_code.co_filename.startswith(_OURS)), PLACES_MAX)
+    return tuple([f"{readable(one.f_code.co_filename)[-PLACE_CHARACTERS_MAX:]}:{one.f_lineno}" for one in theirs])

@@ -29,6 +29,7 @@ from dthreading.session.calls import (
     Carrier,
     Manner,
     PendingCall,
+    Question,
     Target,
 )
 from dthreading.session.core import ClientSession
@@ -62,6 +63,7 @@ __all__ = [
     "Manner",
     "OnLost",
     "PendingCall",
+    "Question",
     "State",
     "Target",
     "loss",

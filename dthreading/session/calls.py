@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Target"]
+__all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Question", "Target"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -52,6 +52,8 @@ RESTORE: Final = Manner(parks=True, hands_out=True, on_lost=USES)
 WAIT_CONDITION: Final = Manner(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
 """What it carries is the notification: unless it arrived, somebody else gets it."""
 PUT: Final = Manner(parks=True, on_lost=CHANGES, expired="full")
+OFFER: Final = Manner(parks=True, hands_out=True, on_lost=CHANGES)
+"""A coroutine's put, which an undo takes back."""
 PUT_NOWAIT: Final = Manner(parks=False, on_lost=CHANGES)
 PUT_SIMPLE: Final = Manner(parks=False, on_lost=CHANGES, silent=True)
 """Into a queue that is never full."""
@@ -105,6 +107,17 @@ class Answer(NamedTuple):
     session: int
 
 
+class Question(NamedTuple):
+    """What is to be asked, in as many sessions as that takes. The fields are the arguments of `Client.call`."""
+
+    target: Target
+    operation: str
+    arguments: tuple[Any, ...]
+    manner: Manner
+    others: tuple[Target, ...] = ()
+    within: int = 0
+
+
 class Carrier(Protocol):
     """The session that carries a call, as whoever has the call in his hands may use it."""
 
@@ -149,6 +162,8 @@ class PendingCall:
     """Nobody waits for its end: whoever settles it gives its lane back."""
     turn = 0
     """Its caller does not wait yet, and may have begun others since: they come in the order of these numbers."""
+    due = 0.0
+    """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
     withdrawn = False
     """Its caller waits for the verdict only."""
     finished = False

@@ -79,7 +79,11 @@ class ClientSession:
         # The way out. Invariant: _ready is _outbox once the group has taken us up on this connection, else None.
         self._outbox: deque[bytes] | None = None
         self._ready: deque[bytes] | None = None
+        self.is_flowing = False
+        """It is ready, and all that was held back or is said again has gone out: a new call overtakes nothing."""
         self._waiting: deque[PendingCall] = deque()
+        self._dated: deque[PendingCall] = deque()
+        """Calls that are `due`, and came while they could not be sent."""
         self._handle_numbers = itertools.count(1)
         self._unproved: dict[Target, int] = {}
         """Attachments of which no answer has shown yet that they are applied, in the order of their handles."""
@@ -154,7 +158,7 @@ class ClientSession:
         """The caller leaves with this item: nobody else is to be given it. Returns whether more answers are to come."""
         if (ready := self._ready) is not None and call.lane is not None:
             ready.append(arrival(self.id, call.lane.index, call.number))
-        return self._lanes.repeated or self._lease.unanswered or self.in_flight() > 0
+        return self._lanes.repeated or self._lease.unanswered or self._lanes.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:
         """Takes `finish` back, for a caller that was interrupted before it could return the answer, and abandons it."""
@@ -179,6 +183,8 @@ class ClientSession:
         """Begins a call that `begin` could not: attaches its objects first, or keeps it until the session is open."""
         if call.abandoned or call.settled:
             return
+        if call.due and self._ready is None:
+            self._dated.append(call)
         if self.over or (call.within and call.within != self.id):
             self._settle(call, lost=True)
         elif not self.id:
@@ -271,13 +277,14 @@ class ClientSession:
         fresh one, for when the session has to be opened (anew).
         """
         assert not self.over
-        self._ready = None
+        self.disconnected()
         self._outbox = outbox
         first = wire.Resume(self.id, self.opening.nonce) if self.id else self.opening.connected(nonce, now)
         outbox.append(frame(encode(first)))
 
     def disconnected(self) -> None:
         """The connection is gone; nothing else has changed."""
+        self.is_flowing = False
         self._ready = self._outbox = None
 
     def close(self) -> None:
@@ -326,6 +333,9 @@ class ClientSession:
 
     def tick(self, now: float) -> None:
         """Time has passed. Any time; idempotent."""
+        while self._dated and self._dated[0].due <= now:
+            if not (call := self._dated.popleft()).sent:
+                self.withdraw(call)
         if self.over or not self.id:
             return
         self._lease.look(now)
@@ -338,7 +348,8 @@ class ClientSession:
 
     def next_at(self, now: float) -> float:
         """When `tick` is due."""
-        return float("inf") if self.over or not self.id else self._lease.next_at(now, sending=self._ready is not None)
+        at = float("inf") if self.over or not self.id else self._lease.next_at(now, sending=self._ready is not None)
+        return min(at, self._dated[0].due) if self._dated else at
 
     @property
     def ready(self) -> bool:
@@ -347,8 +358,9 @@ class ClientSession:
 
     @property
     def pending(self) -> list[PendingCall]:
-        """The calls that wait for an answer."""
-        return [*self._waiting, *(call for lane in self._lanes.all() if (call := lane.pending) is not None)]
+        """The calls that wait for an answer, in turn."""
+        calls = [*self._waiting, *(call for lane in self._lanes.all() if (call := lane.pending) is not None)]
+        return sorted(calls, key=lambda call: call.turn)
 
     def _take_up(self, now: float) -> None:
         """The group knows us on this connection: all that may have been lost with the former one is said again."""
@@ -371,6 +383,8 @@ class ClientSession:
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             self.submit(call)
+        self._dated.clear()
+        self.is_flowing = True
 
     def _replied(self, reply: wire.Reply, now: float) -> None:
         lane = self._lanes.get(reply.lane)

@@ -85,6 +85,10 @@ class Lanes:
             return 0
         return sum([lane.undo is not None or lane.pending is not None for lane in self.all()])
 
+    def is_waiting(self) -> bool:
+        """Whether any is: with a thousand workers that wait, the first of them says so."""
+        return any(lane.undo is not None or lane.pending is not None for lane in self.all())
+
     def lent(self) -> int:
         """How many lanes are somebody's: never fewer than are in flight, and counted at once."""
         return len(self._all) - len(self.free)

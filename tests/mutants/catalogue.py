@@ -27,6 +27,7 @@ SIMULATIONS: Final = {
     "paxos": ("consensus", "group"),
     "storage": ("storage", "group"),
     "classes": ("classes",),
+    "coroutines": ("coroutines",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no world has name servers

@@ -97,6 +97,12 @@ def _programs() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.PROGRAMS)
 
 
+def _coroutines() -> Callable[[int], Any]:
+    """Those in which tasks of asyncio are cancelled."""
+    running = importlib.import_module("tests.sim.running")
+    return lambda seed: running.run_group(seed, running.COROUTINES)
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.sim.directory").Directory
     return lambda seed: directory(seed).run()
@@ -110,6 +116,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "classes": _classes,
     "guests": _guests,
     "programs": _programs,
+    "coroutines": _coroutines,
 }
 
 

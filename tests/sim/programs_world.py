@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
 from dthreading.connection import dialing, reporting
@@ -16,7 +16,7 @@ from tests.sim.programs import PROGRAMS, Program
 from tests.sim.world import RATES, TTL_MS, World
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
 __all__ = ["ProgramsWorld", "plan_of"]
 
@@ -49,6 +49,8 @@ def plan_of(seed: int) -> Plan:
 
 class ProgramsWorld(World):
     """See above."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
@@ -85,6 +87,6 @@ class ProgramsWorld(World):
         self.everyone.append(process)
         self._parts[process] = part
         for use in part.uses:
-            program = self._programs.get(use) or self._programs.setdefault(use, PROGRAMS[use](self.scene))
+            program = self._programs.get(use) or self._programs.setdefault(use, self.kinds[use](self.scene))
             for thread in program.threads(process, self.kernel.luck(f"{process.name} {use}"), part.think_s):
                 process.run(thread, self.scene.thread_number())

@@ -38,7 +38,7 @@ def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.replay", description=__doc__)
-    parser.add_argument("what", choices=("group", "programs", "consensus"))
+    parser.add_argument("what", choices=("group", "programs", "coroutines", "consensus"))
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
     parser.add_argument("--clients", type=int)
@@ -87,6 +87,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
         core_only=options.core_only,
         without=tuple(filter(None, options.without.split(","))),
         programs=options.what == "programs",
+        coroutines=options.what == "coroutines",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

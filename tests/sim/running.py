@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.sim import mishaps, wishes, workloads
+from tests.sim import coroutines_world, mishaps, wishes, workloads
 from tests.sim.classes import VERSIONS
 from tests.sim.classes_world import ClassesWorld
 from tests.sim.guarded_world import GuardedWorld
@@ -39,9 +39,13 @@ class Options(NamedTuple):
     without: tuple[str, ...] = ()
     programs: bool = False
     """Worlds in which programs run; of the others only `without` is for them."""
+    coroutines: bool = False
+    """The same for programs of asyncio."""
 
     def plan(self, seed: int) -> Plan:
         """The world of a seed."""
+        if self.coroutines:
+            return coroutines_world.plan_of(seed).without(self.without)
         if self.programs:
             return plan_of(seed).without(self.without)
         return drawn(
@@ -55,7 +59,8 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this world again."""
-        words = [f"python -m tests.sim.replay {'programs' if self.programs else 'group'} {seed}"]
+        what = "coroutines" if self.coroutines else "programs" if self.programs else "group"
+        words = [f"python -m tests.sim.replay {what} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
         words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != TROUBLE_US / 1e6 else []
@@ -66,10 +71,13 @@ class Options(NamedTuple):
 
 DRAWN = Options()
 PROGRAMS = Options(programs=True)
+COROUTINES = Options(coroutines=True)
 
 
 def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
     """The world of that plan, of the kind that it needs."""
+    if plan.coroutines:
+        return coroutines_world.CoroutinesWorld(plan, story)
     if plan.programs:
         return ProgramsWorld(plan, story)
     if plan.brings:

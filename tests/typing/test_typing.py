@@ -27,6 +27,7 @@ def test_a_users_program_is_strictly_typed(version: str) -> None:
         "--no-incremental",
         str(HERE / "use.py"),
         str(HERE / "use_objects.py"),
+        str(HERE / "use_asyncio.py"),
     ]
     done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from dthreading import config
 from dthreading.connection.unused import Unused
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.session import Answer, Manner, OnLost, Target, loss
+from dthreading.session import Answer, Manner, OnLost, Question, Target, loss
 from dthreading.testing.local.session import Call, Session
 from dthreading.testing.local.speaking import Speaker, Speaking
 from dthreading.wire import messages as wire
@@ -98,9 +98,7 @@ class LocalClient(Speaker):
 
     def begin(self, target: Target, operation: str, arguments: Any, manner: Manner, others: Any = ()) -> Call:
         """As `runtime.Client.begin`."""
-        call = self._send(self._living_session(), target, operation, arguments, others, manner)
-        call.manner = manner
-        return call
+        return self._send(self._living_session(), target, operation, arguments, others, manner)
 
     def is_parked(self, call: Call) -> bool:
         """As `runtime.Client.is_parked`."""
@@ -128,6 +126,35 @@ class LocalClient(Speaker):
         """As `runtime.Client.call_each`."""
         for arguments in each:
             self.call(target, operation, arguments, manner)
+
+    def launch(self, question: Question, wake: Any, _former: object = None) -> Call:
+        """As `runtime.Client.launch`."""
+        target, operation, arguments, manner, others, within = question
+        if within and within != self.session:
+            raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
+        call = self._send(self._living_session(), target, operation, arguments, others, manner, wake=wake)
+        target.known = True
+        return call
+
+    def collect(self, call: Call) -> Answer | None:
+        """As `runtime.Client.collect`."""
+        assert call.manner is not None
+        answer = self._end(call, call.manner)
+        if answer is not None and call.manner.uses_up:
+            self._group.submit(encode(wire.Acknowledge(answer.session, ((call.lane, call.number),))))
+        return answer
+
+    def withdraw(self, call: Call) -> None:
+        """As `runtime.Client.withdraw`."""
+        self._withdraw(call, undo=False)
+
+    def may_wait(self) -> bool:
+        """As `runtime.Client.may_wait`."""
+        return not self._group.is_here()
+
+    def call_in_turn(self, question: Question, _seconds: float) -> Answer:
+        """As `runtime.Client.call_in_turn`; this group is never away."""
+        return self.call(*question[:4], others=question.others, within=question.within)
 
     def holds_are_valid(self, session: int) -> bool:
         """As `runtime.Client.holds_are_valid`."""
@@ -212,6 +239,7 @@ class LocalClient(Speaker):
         kept: Callable[[Answer], object] | None = None,
         *,
         unwaited: bool = False,
+        wake: Any = None,
     ) -> Call:
         self._let_go()
         self.silent_s = 0.0
@@ -223,7 +251,11 @@ class LocalClient(Speaker):
         handle = session.handles[target]
         values = tuple([session.handles[value] if type(value) is Target else value for value in arguments])
         call = session.begin()
-        call.unwaited = unwaited
+        call.unwaited, call.manner = unwaited, manner
+        if wake is not None:
+            call.wake = wake
+            if call.over:  # with its session, just now
+                wake.release()
         said = wire.Call(session.id, call.lane, call.number, handle, operation, unpack(pack(values)), True)
         try:
             self._group.submit(encode(said))

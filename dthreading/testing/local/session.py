@@ -16,6 +16,8 @@ __all__ = ["Call", "Session"]
 class Call:
     """One call on its way: `wake` is released once `reply` is there."""
 
+    sent = True
+
     def __init__(self, session: Session, lane: int, number: int) -> None:
         self.session = session
         self.lane = lane
@@ -33,6 +35,8 @@ class Call:
     def over(self) -> bool:
         """There is no more to wait for."""
         return self.reply is not None or self.lost
+
+    settled = over
 
     def settle(self) -> None:
         """Returns when it is over: `wake` may have been released for another reason."""

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tasks of asyncio beside threads, on three durable replicas: medians of runs that take turns."""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from unittest import mock
+
+import dthreading
+from benchmarks.harness import Options, Section, group
+from dthreading import asyncio, config
+from dthreading.connection import runtime
+
+CROWD = 1000
+
+IMPORTS = """
+import time
+began = time.thread_time()
+import asyncio
+theirs = time.thread_time() - began
+import dthreading.asyncio
+print(theirs, time.thread_time() - began)
+"""
+
+
+def run(options: Options) -> Section:
+    """What a pair of acquire and release costs a task, as a multiple of what it costs a thread."""
+    section = Section("asyncio")
+    runs = options.pick(9, 3)
+    with group(memory=False) as cluster, mock.patch.dict(os.environ, cluster.client_environment()):
+        for what, count, pairs, clock, most in (
+            ("one task: time of a pair", 1, 300, time.perf_counter, 1.25),
+            (f"{CROWD} tasks, a lock each: time of a pair", CROWD, 5, time.perf_counter, 0.25),
+            (f"{CROWD} tasks, a lock each: the client's CPU for a pair", CROWD, 5, time.process_time, 0.25),
+        ):
+            both = [[way(count, pairs, clock) / count / pairs * 1e6 for way in (tasks, threads)] for _ in range(runs)]
+            ours, floor = (statistics.median(column) for column in zip(*both, strict=True))
+            section.goal(
+                what, ours / floor, "x", measured=f"{ours:.0f} us", floor=f"threads {floor:.0f} us", at_most=most
+            )
+        runtime.client().close()
+        config.unbind()
+    imports = [subprocess.check_output([sys.executable, "-c", IMPORTS]).split() for _ in range(3 * runs)]
+    floor, ours = (statistics.median(map(float, column)) * 1000 for column in zip(*imports, strict=True))
+    section.goal(
+        "the import", ours / floor, "x", measured=f"{ours:.1f} ms", floor=f"asyncio {floor:.1f} ms", at_most=1.1
+    )
+    return section
+
+
+def tasks(count: int, pairs: int, clock: Callable[[], float]) -> float:
+    """How long so many tasks take for so many pairs each, with locks that have been used before."""
+
+    async def work(lock: asyncio.Lock, pairs: int) -> None:
+        for _ in range(pairs):
+            async with lock:
+                pass
+
+    async def timed() -> float:
+        locks = [asyncio.Lock(name=f"lock {number}") for number in range(count)]
+        await asyncio.gather(*(work(lock, 1) for lock in locks))
+        began = clock()
+        await asyncio.gather(*(work(lock, pairs) for lock in locks))
+        return clock() - began
+
+    return asyncio.run(timed())
+
+
+def threads(count: int, pairs: int, clock: Callable[[], float]) -> float:
+    """The same of threads."""
+    began: list[float] = []
+    ready = threading.Barrier(count, lambda: began.append(clock()))
+
+    def work(lock: dthreading.Lock) -> None:
+        with lock:
+            pass
+        ready.wait()
+        for _ in range(pairs):
+            with lock:
+                pass
+
+    workers = [threading.Thread(target=partial(work, dthreading.Lock(name=f"lock {n}"))) for n in range(count)]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    return clock() - began[0]

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""CPython's tests of asyncio's locks and queues, of the running interpreter, against ours: private, and then shared.
+
+They count turns of the loop: after one `sleep(0)` a waiter has its lock. So for shared objects the loop stands still
+while a call is on its way, and to the tests the group takes no time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sysconfig
+import threading
+import unittest
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+from unittest import mock
+
+import pytest
+
+import dthreading.asyncio
+from compat.stdlib.ledger import ledger
+from dthreading.asyncio import classes
+from dthreading.connection import loops, runtime
+from dthreading.session.calls import CHANGE, Question, Target
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+SUITES = [
+    pytest.importorskip(f"test.test_asyncio.{name}", reason="this Python ships no test package")
+    for name in ("test_locks", "test_queues")
+]
+
+IS_BORROWED = not SUITES[0].__file__.startswith(sysconfig.get_path("stdlib"))
+
+IN_REAL_TIME = frozenset({"test_notify", "test_notify_all", "test_acquire_fifo_order_2"})
+"""These count on a turn of the loop between a call and its answer. Their `sleep` waits for the group."""
+
+WAIT_FOR_EVER = {
+    "test_ambiguous_loops": "sets _loop, and a shared object is bound to none",
+    "test_reset_barrier_while_tasks_draining": "resets while the barrier drains, which takes a shared one no time",
+}
+"""Those that would stand in the ledger, if they came to an end."""
+
+TURNS = 6
+"""More than those tests have calls that follow from each other."""
+
+WAIT_S = 60
+"""For an answer. Nothing is judged by how long it took."""
+
+
+class Instant:
+    """The client, which returns once all that follows from a call has come to the loop."""
+
+    def __init__(self) -> None:
+        self._client = runtime.client()
+        self._nothing = Question(Target("compat", "nothing", "Event", (), Lifetime.NAMED), "clear", (), CHANGE)
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self._client, name)
+        if name not in {"launch", "withdraw", "leave", "call_in_turn"}:
+            return value
+
+        def call(*arguments: Any) -> Any:
+            try:
+                return value(arguments[0], WAIT_S) if name == "call_in_turn" else value(*arguments)
+            finally:
+                self._catch_up()
+
+        return call
+
+    async def sleep(self, _: float) -> None:
+        for _ in range(TURNS):
+            self._catch_up()
+            await asyncio.sleep(0)
+
+    def _catch_up(self) -> None:
+        loop = loops.running_loop()
+        if loop is None:
+            return
+        for _ in range(2):  # when the second is answered, whoever had an answer before the first has been told
+            wake = threading.Lock()
+            wake.acquire()
+            call = self._client.launch(self._nothing, wake)
+            while not call.settled:
+                wake.acquire(timeout=0.01)
+            self._client.collect(call)
+        if loop in loops._inboxes:
+            loops._Delivery(loops._inboxes[loop])()
+
+
+@pytest.fixture(autouse=True)
+def _swapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    if IS_BORROWED and "'await' expression" in inspect.getsource(request.function):
+        pytest.skip("wants a message as the interpreter words it whose suite this is")
+    for suite in SUITES:
+        monkeypatch.setattr(suite, "asyncio", dthreading.asyncio)
+    if request.cls.shared:
+        if request.node.name in WAIT_FOR_EVER:
+            pytest.skip(WAIT_FOR_EVER[request.node.name])
+        client = Instant()
+        if request.node.name in IN_REAL_TIME:
+            monkeypatch.setitem(vars(dthreading.asyncio), "sleep", client.sleep)
+        else:
+            monkeypatch.setattr(loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group))
+        monkeypatch.setattr(classes._Shareable, "_proxy_name", lambda made, _: classes._unknown(made._proxy_kind))
+    with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # or it tells of slow steps
+        yield
+
+
+def _derive() -> Iterator[type]:
+    for case in (value for suite in SUITES for value in vars(suite).values()):
+        if isinstance(case, type) and issubclass(case, unittest.TestCase):
+            ours = {"q_class": getattr(dthreading.asyncio, case.q_class.__name__)} if hasattr(case, "q_class") else {}
+            yield type(case.__name__, (case,), {**ours, "shared": False})
+            shared = type(f"Shared{case.__name__}", (case,), {**ours, "shared": True})
+            for key in ("test_asyncio", f"test_asyncio.{case.__name__}"):
+                ledger(f"{key} on shared objects")(shared)
+            yield shared
+
+
+globals().update({case.__name__: case for case in _derive()})

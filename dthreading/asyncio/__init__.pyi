@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+# asyncio's names, module by module and without its locks and queues: of two classes that are both called Lock, one type
+# checker would take the first and another the last.
+
+import sys
+from asyncio import subprocess as subprocess
+from asyncio.base_events import *
+from asyncio.coroutines import *
+from asyncio.events import *
+from asyncio.exceptions import *
+from asyncio.futures import *
+from asyncio.protocols import *
+from asyncio.queues import QueueEmpty as QueueEmpty
+from asyncio.queues import QueueFull as QueueFull
+from asyncio.runners import *
+from asyncio.streams import *
+from asyncio.subprocess import *
+from asyncio.taskgroups import *
+from asyncio.tasks import *
+from asyncio.threads import *
+from asyncio.timeouts import *
+from asyncio.transports import *
+from asyncio.unix_events import *
+
+from dthreading.asyncio.classes import Barrier as Barrier
+from dthreading.asyncio.classes import BoundedSemaphore as BoundedSemaphore
+from dthreading.asyncio.classes import Condition as Condition
+from dthreading.asyncio.classes import Event as Event
+from dthreading.asyncio.classes import LifoQueue as LifoQueue
+from dthreading.asyncio.classes import Lock as Lock
+from dthreading.asyncio.classes import PriorityQueue as PriorityQueue
+from dthreading.asyncio.classes import Queue as Queue
+from dthreading.asyncio.classes import Semaphore as Semaphore
+
+if sys.version_info >= (3, 13):
+    from asyncio.queues import QueueShutDown as QueueShutDown
+if sys.version_info >= (3, 14):
+    from asyncio.graph import *

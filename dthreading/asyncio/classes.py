@@ -1,0 +1,426 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The classes of `dthreading.asyncio`. Who shares an object is decided as for threads (`primitives.naming`).
+
+A private one is asyncio's own, and bound to its loop, until it is pickled. Its methods here add two things: who waits
+when it moves goes on in the group, and what a shared one returns to be awaited can be awaited. All that a call needs is
+loaded with the first shared one, which has the methods of `shared` in front of these.
+"""
+
+# ruff: noqa: SLF001, PLC0415 - proxies know each other; and see above
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import weakref
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeVar
+
+from dthreading.primitives import naming
+from dthreading.wire.loading import loading
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Generator, Iterable
+
+    from dthreading.wire.values import Serializer
+
+__all__ = [
+    "Barrier",
+    "BoundedSemaphore",
+    "Condition",
+    "Event",
+    "LifoQueue",
+    "Lock",
+    "PriorityQueue",
+    "Queue",
+    "Semaphore",
+]
+
+T = TypeVar("T")
+
+
+class Moved(Exception):
+    """Raised in whoever waits for a private object when the group gets it."""
+
+
+class _Done:
+    """What has happened already."""
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from ()
+
+
+_DONE: Final = _Done()
+
+
+def _share(made: _Shareable, named: naming.Name | None = None) -> None:
+    with loading():
+        from dthreading.asyncio import moving
+    moving.share(made, named)
+
+
+class _Shareable:
+    """What all have in common."""
+
+    _proxy_kind: ClassVar[str]
+    """What the replicas call it."""
+    _proxy_moved: ClassVar = Moved
+
+    # Of a shared one:
+    _proxy: Any
+    _proxy_plain: ClassVar[Any] = None
+    """The class that users know."""
+    _proxy_methods: ClassVar[Any] = None
+    """Those of `shared`."""
+
+    # Of a private one:
+    _proxy_conditions: Iterable[Condition] = ()
+    """Those over this lock."""
+
+    if TYPE_CHECKING:
+
+        @property
+        def name(self) -> str:
+            """The name under which the group knows it. A private one has none."""
+            ...
+
+    def _proxy_name(self, name: str | None) -> naming.Name | None:
+        """That of the object whose constructor calls this; None: it is private."""
+        if self._proxy_plain is not None:  # as in `type(lock)()`
+            self.__class__ = self._proxy_plain
+        if name is not None:
+            return naming.name_given(self, name, 1)
+        if "_proxy_kind" in vars(type(self)) and naming.private_site(2, self._proxy_kind) is not None:
+            return None
+        named = naming.name_for(self, type(self).__name__)
+        return None if named.lifetime is Lifetime.PRIVATE else named
+
+    def _proxy_stays(self, named: naming.Name | None, *arguments: Any, **options: Any) -> bool:
+        """Whether it begins as asyncio's own. If not, it is the group's by now."""
+        if named is None:
+            self._proxy_made = arguments, options
+            self._proxy_loop = asyncio._get_running_loop()
+            return True
+        self._proxy_be(self._proxy_kind, named, *arguments, **options)
+        return False
+
+    def _proxy_be(self, kind: str, named: naming.Name, *arguments: Any, **options: Any) -> None:
+        with loading():
+            from dthreading.asyncio import shared
+        shared.become(self, shared.proxy_for(kind, named, *arguments, **options))
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        _share(self)
+        return self._proxy_methods.__reduce_ex__(self, protocol)
+
+
+def _unknown(kind: str) -> naming.Name:
+    """The name of a private object that is the group's from the start."""
+    return naming.Name(naming.mint(kind), Lifetime.PRIVATE)
+
+
+class Lock(_Shareable, asyncio.Lock):
+    """`asyncio.Lock` for all processes that use the group.
+
+    Args:
+        name: the same name is the same lock everywhere, for coroutines and threads. Without it, a lock made at module
+            level or in a class body is named after its place, and any other is private (and shared by pickling it).
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Lock"
+
+    def __init__(self, *, name: str | None = None) -> None:
+        if self._proxy_stays(self._proxy_name(name)):
+            super().__init__()
+
+    async def acquire(self) -> Literal[True]:
+        """Wait until it is ours."""
+        try:
+            await asyncio.Lock.acquire(self)
+            if self._proxy_methods is None:
+                return True
+        except Moved:
+            pass
+        await self._proxy_methods.acquire(self)
+        return True
+
+    def release(self) -> Awaitable[None]:  # type: ignore[override]
+        """Free it; any task of this process may. Returns at once, and can be awaited."""
+        asyncio.Lock.release(self)
+        return _DONE
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token of this task's hold, else of this process's, as `dthreading.Lock.fence`."""
+        _share(self)
+        fence: int | None = self._proxy_methods.fence.fget(self)
+        return fence
+
+
+class Condition(_Shareable, asyncio.Condition):
+    """`asyncio.Condition` for all processes that use the group.
+
+    Args:
+        lock: a Lock of this module; several conditions may share one. Without it, one of its own.
+        name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Condition"
+
+    def __init__(self, lock: asyncio.Lock | None = None, *, name: str | None = None) -> None:
+        named = self._proxy_name(name)
+        if lock is None:
+            lock = Lock.__new__(Lock)
+            if named is not None:
+                lock._proxy_be("RLock", named.of_lock())  # the one that threads have there
+            elif lock._proxy_stays(None):
+                asyncio.Lock.__init__(lock)
+        if not isinstance(lock, Lock):
+            if named is not None:
+                raise TypeError(
+                    f"a shared Condition needs a Lock of dthreading.asyncio, not {lock!r}: its waiters stand on the"
+                    " servers, which know nothing of a lock of one process"
+                )
+            super().__init__(lock)
+        elif named is None and lock._proxy_plain is None:
+            super().__init__(lock)
+            conditions = vars(lock).setdefault("_proxy_conditions", weakref.WeakSet())
+            conditions.add(self)
+        else:
+            if named is not None and lock._proxy_plain is None:
+                _share(lock, named.of_lock())
+            self._lock = lock
+            self._proxy_be("Condition", named or _unknown("Condition"), lock._proxy)
+
+    if TYPE_CHECKING:
+
+        def release(self) -> Awaitable[None]:  # type: ignore[override]
+            """The lock's."""
+            ...
+
+    @property
+    def fence(self) -> int | None:
+        """The lock's."""
+        return self._lock.fence
+
+    async def wait(self) -> Literal[True]:
+        """Free the lock, wait to be notified, and hold the lock again: also when this is cancelled."""
+        with contextlib.suppress(Moved):  # as if notified, which it may have missed: its caller looks again
+            await asyncio.Condition.wait(self)
+        return True
+
+    def notify(self, n: int = 1) -> Awaitable[None]:  # type: ignore[override]
+        """Wake up to `n` of those who wait. Returns at once, and can be awaited."""
+        asyncio.Condition.notify(self, n)
+        return _DONE
+
+    def notify_all(self) -> Awaitable[None]:  # type: ignore[override]
+        """Wake all who wait. Returns at once, and can be awaited."""
+        asyncio.Condition.notify_all(self)
+        return _DONE
+
+
+class Semaphore(_Shareable, asyncio.Semaphore):
+    """`asyncio.Semaphore` for all processes that use the group. Permits of a process that has died return.
+
+    Args:
+        value: how many permits there are at first.
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Semaphore"
+
+    def __init__(self, value: int = 1, *, name: str | None = None) -> None:
+        if self._proxy_stays(self._proxy_name(name), value):
+            super().__init__(value)
+
+    async def acquire(self) -> Literal[True]:
+        """Wait for a permit."""
+        try:
+            await asyncio.Semaphore.acquire(self)
+            if self._proxy_methods is None:
+                return True
+        except Moved:
+            pass
+        await self._proxy_methods.acquire(self)
+        return True
+
+    def release(self) -> Awaitable[None]:  # type: ignore[override]
+        """Give a permit. Returns at once, and can be awaited."""
+        super().release()
+        return _DONE
+
+
+class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
+    """`asyncio.BoundedSemaphore`: a release too many is a ValueError, and changes nothing."""
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "BoundedSemaphore"
+
+    def __init__(self, value: int = 1, *, name: str | None = None) -> None:  # its errors bear its own name
+        if self._proxy_stays(self._proxy_name(name), value):
+            asyncio.BoundedSemaphore.__init__(self, value)
+
+
+class Event(_Shareable, asyncio.Event):
+    """`asyncio.Event` for all processes that use the group.
+
+    Args:
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Event"
+
+    def __init__(self, *, name: str | None = None) -> None:
+        if self._proxy_stays(self._proxy_name(name)):
+            super().__init__()
+
+    async def wait(self) -> Literal[True]:
+        """Wait until the flag is up."""
+        try:
+            return await asyncio.Event.wait(self)
+        except Moved:
+            pass
+        await self._proxy_methods.wait(self)
+        return True
+
+    def set(self) -> Awaitable[None]:  # type: ignore[override]
+        """Raise the flag. Returns at once, and can be awaited."""
+        asyncio.Event.set(self)
+        return _DONE
+
+    def clear(self) -> Awaitable[None]:  # type: ignore[override]
+        """Lower the flag. Returns at once, and can be awaited."""
+        asyncio.Event.clear(self)
+        return _DONE
+
+
+class Barrier(_Shareable, asyncio.Barrier):
+    """`asyncio.Barrier` for all processes that use the group. The end of a process that waits at it breaks it.
+
+    Args:
+        parties: how many must come.
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Barrier"
+
+    def __init__(self, parties: int, *, name: str | None = None) -> None:
+        if self._proxy_stays(self._proxy_name(name), parties) or parties < 1:  # asyncio says what is wrong with that
+            super().__init__(parties)
+
+    async def wait(self) -> int:
+        """Wait for all parties. Returns 0 for the first that came, up to parties - 1 for the last."""
+        try:
+            return await asyncio.Barrier.wait(self)
+        except Moved:
+            pass
+        index: int = await self._proxy_methods.wait(self)
+        return index
+
+
+class Queue(_Shareable, asyncio.Queue[T]):
+    """`asyncio.Queue` for all processes that use the group.
+
+    Args:
+        maxsize: at most so many items; 0 for no limit.
+        name: as for `Lock`.
+        redeliver: as for `dthreading.queue.Queue`.
+        serializer: as for `dthreading.queue.Queue`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "Queue"
+
+    def __init__(
+        self,
+        maxsize: int = 0,
+        *,
+        name: str | None = None,
+        redeliver: bool | None = None,
+        serializer: Serializer | None = None,
+    ) -> None:
+        if self._proxy_stays(self._proxy_name(name), maxsize, redeliver=redeliver, serializer=serializer):
+            super().__init__(maxsize)
+
+    async def put(self, item: T) -> None:
+        """Put an item in; wait while the queue is full."""
+        try:
+            await asyncio.Queue.put(self, item)
+            return
+        except (Moved, asyncio.QueueFull):
+            if self._proxy_methods is None:
+                raise
+        await self._proxy_methods.put(self, item)
+
+    async def get(self) -> T:
+        """Take the next item out; wait while there is none."""
+        try:
+            return await asyncio.Queue.get(self)
+        except (Moved, asyncio.QueueEmpty):
+            if self._proxy_methods is None:
+                raise
+        item: T = await self._proxy_methods.get(self)
+        return item
+
+    async def join(self) -> None:
+        """Wait until all items that were put are dealt with."""
+        try:
+            await asyncio.Queue.join(self)
+            return
+        except Moved:
+            pass
+        await self._proxy_methods.join(self)
+
+    def task_done(self) -> Awaitable[None]:  # type: ignore[override]
+        """Say that one item that was taken out is dealt with. Returns at once, and can be awaited."""
+        asyncio.Queue.task_done(self)
+        return _DONE
+
+    if sys.version_info >= (3, 13):
+
+        def shutdown(self, immediate: bool = False) -> Awaitable[None]:  # type: ignore[override]
+            """No more puts, and gets until it is empty. Returns at once, and can be awaited."""
+            asyncio.Queue.shutdown(self, immediate)
+            return _DONE
+
+
+class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
+    """Last in, first out."""
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "LifoQueue"
+
+
+class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
+    """The smallest first. `key`, and how a shared one compares, are as for `dthreading.queue.PriorityQueue`."""
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "PriorityQueue"
+
+    def __init__(
+        self,
+        maxsize: int = 0,
+        *,
+        name: str | None = None,
+        redeliver: bool | None = None,
+        serializer: Serializer | None = None,
+        key: Callable[[T], Any] | None = None,
+    ) -> None:
+        named = self._proxy_name(name)
+        if named is None and key is not None:  # asyncio's knows of none
+            named = _unknown("PriorityQueue")
+        if self._proxy_stays(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):
+            asyncio.Queue.__init__(self, maxsize)

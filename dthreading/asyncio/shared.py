@@ -1,0 +1,453 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What asyncio's locks and queues do when they are the group's.
+
+Each has the proxy that a thread would have, which knows its name and lifetime and is what is pickled; only the calls go
+another way (`connection.loops`). The methods here are put in front of those of `classes`.
+
+Whoever calls `acquire` or `get` is who has the take, though another task may run the coroutine, as under `wait_for`. So
+these two are plain functions that return one.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import threading
+import types
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
+
+from dthreading import queue
+from dthreading.asyncio.takes import Take, Takes, new_ticket, task_token
+from dthreading.connection import loops, runtime
+from dthreading.connection.telling import logger
+from dthreading.errors import LockLost
+from dthreading.primitives import mirrored
+from dthreading.primitives.records import record_of
+from dthreading.primitives.signals import CHANGE_IN_TURN
+from dthreading.primitives.simple_queue import read_item
+from dthreading.primitives.taking import PARENTS
+from dthreading.session import calls
+from dthreading.session.calls import Question
+from dthreading.wire.values import encode_item
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+    from dthreading.connection.loops import Said
+    from dthreading.connection.threads import Ticket
+    from dthreading.primitives.naming import Name
+    from dthreading.session.calls import Answer, Manner, Target
+
+__all__ = ["become", "proxy_for"]
+
+_ERRORS: Final[dict[type[Exception], type[Exception]]] = {
+    queue.Empty: asyncio.QueueEmpty,
+    queue.Full: asyncio.QueueFull,
+    queue.ShutDown: getattr(asyncio, "QueueShutDown", queue.ShutDown),
+    threading.BrokenBarrierError: asyncio.BrokenBarrierError,
+}
+"""What asyncio raises where `threading` and `queue` raise these."""
+
+_NOT_PICKLED: Final = frozenset({
+    *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
+    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_made", "_proxy_takes",
+})  # fmt: skip
+"""What an object has of this process. All else is a Condition's lock, or what a subclass has added."""
+
+
+@contextlib.contextmanager
+def _as_asyncio() -> Iterator[None]:
+    try:
+        yield
+    except tuple(_ERRORS) as error:
+        raise _ERRORS[type(error)] from None
+
+
+class Shared:
+    """What all have in common."""
+
+    _proxy: Any
+    _proxy_takes: tuple[Target, Takes] | None = None
+    _proxy_plain: ClassVar[type[Any]]
+    """The class that users know."""
+    _proxy_moved: ClassVar[type[Exception]]
+
+    @property
+    def name(self) -> str:
+        """The name under which the group knows it."""
+        return str(self._proxy.name)
+
+    @property
+    def _target(self) -> Target:
+        if not self._proxy._proxy_settled:
+            self._proxy._proxy_settle()
+        target: Target = self._proxy._proxy_target
+        return target
+
+    @property
+    def _takes(self) -> Takes:
+        target, known = self._target, self._proxy_takes
+        if known is None or known[0] is not target:  # between two tests a proxy is turned to a new object
+            known = self._proxy_takes = target, record_of(Takes, target)
+        return known[1]
+
+    def _question(self, operation: str, manner: Manner, *arguments: Any) -> Question:
+        return Question(self._target, operation, arguments, manner)
+
+    def _read(self, operation: str) -> Any:
+        return loops.ask_now(self._question(operation, calls.READ)).value
+
+    def _change(self, operation: str, *arguments: Any) -> Said:
+        return loops.say(self._question(operation, calls.CHANGE, *arguments), self)
+
+    def _get_loop(self) -> NoReturn:
+        """Somebody is about to wait in asyncio's own code, where he was when the object moved."""
+        raise self._proxy_moved
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} object {self._proxy._proxy_place()}>"  # without a round trip
+
+    __str__ = __repr__
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        own = {name: value for name, value in vars(self).items() if name not in _NOT_PICKLED}
+        return _revive, (self._proxy_plain, self._proxy), own or None
+
+
+async def _ask_either(question: Question, older: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
+    """`question`; or `older` of a group below machine version 3, which has no such operation."""
+    with _as_asyncio():
+        try:
+            return await loops.ask(question, unheard)
+        except TypeError as error:
+            if question.operation not in str(error):
+                raise
+        return await loops.ask(older, unheard)
+
+
+class Entered(Shared):
+    """`async with`."""
+
+    if TYPE_CHECKING:
+
+        def release(self) -> Said | None: ...  # that of a subclass may return nothing
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if (released := self.release()) is not None:
+                await loops.wait_at_exit(released, kind)
+        except Exception:
+            if kind is None:
+                raise
+            if kind is not GeneratorExit:
+                logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
+
+
+class Lock(Entered):
+    """Its proxy is an RLock where it is a Condition's own, as for threads. To that each hold is another thread's."""
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._acquire(task_token(), new_ticket())
+
+    async def _acquire(self, task: int, ticket: Ticket) -> bool:
+        value, session = await loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._takes.note(Take(task, ticket, session, value if type(value) is int else value[0]))
+        return True
+
+    def release(self) -> Said:
+        hold = self._takes.latest(task_token())
+        if hold is None:
+            raise RuntimeError("Lock is not acquired.")
+        self._takes.forget(hold)
+        self._proxy._check_valid(hold)
+        return self._release(hold)
+
+    def _release(self, hold: Take) -> Said:
+        arguments = (hold.fence,) if self._target.kind == "Lock" else (hold.fence, hold.token)
+        return loops.say(Question(self._target, "release", arguments, calls.RELEASE, (), hold.session), self)
+
+    def locked(self) -> bool:
+        return bool(self._read("locked"))
+
+    @property
+    def fence(self) -> int | None:
+        hold = self._takes.latest(task_token())
+        if hold is None:
+            return None
+        self._proxy._check_valid(hold)
+        return hold.fence
+
+
+class Condition(Entered):
+    """`wait` is one call, as for threads."""
+
+    _lock: Lock
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._lock.acquire()
+
+    def release(self) -> Said:
+        return self._lock.release()
+
+    def locked(self) -> bool:
+        return self._lock.locked()
+
+    @property
+    def fence(self) -> int | None:
+        return self._lock.fence
+
+    async def wait(self) -> bool:
+        hold, takes, lock = self._held("cannot wait on un-acquired lock"), self._lock._takes, self._lock._target
+        arguments = (lock, hold.token, hold.fence)
+        question = Question(self._target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
+        errand = loops.Errand(question, functools.partial(self._pass_on, hold))
+        takes.forget(hold)
+        try:
+            takes.note(hold._replace(fence=(await errand.answer()).value[1]))
+        except asyncio.CancelledError:
+            with contextlib.suppress(Exception):  # the hold is lost, as its release will say
+                if (answer := await errand.verdict()) is not None:
+                    hold = self._not_for_us(hold, answer)
+            takes.note(hold)
+            raise
+        except Exception:
+            takes.note(hold)  # it never began to wait; or the hold is lost, which is not to be forgotten
+            raise
+        except GeneratorExit:
+            # It is thrown away. The release that follows is to end no hold of another task's.
+            takes.note(Take(task_token(), hold.ticket, session=0))
+            raise
+        finally:
+            errand.leave()
+        return True
+
+    def _not_for_us(self, hold: Take, answer: Answer) -> Take:
+        """The hold that a wait has ended with whose caller has given up. A notification goes to the next waiter."""
+        notified, fence = answer.value
+        hold = hold._replace(fence=fence)
+        if notified:
+            self._notify_under(hold, 1)
+        return hold
+
+    def _pass_on(self, hold: Take, answer: Answer) -> None:
+        """The waiter has gone for good, with its loop."""
+        self._lock._release(self._not_for_us(hold, answer))
+
+    def notify(self, n: int = 1) -> Said:
+        return self._notify_under(self._held("cannot notify on un-acquired lock"), max(0, n))
+
+    def notify_all(self) -> Said:
+        return self._notify_under(self._held("cannot notify on un-acquired lock"), -1)
+
+    def _notify_under(self, hold: Take, n: int) -> Said:
+        lock = self._lock._target
+        arguments = (lock, hold.token, n, hold.fence)
+        return loops.say(Question(self._target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self)
+
+    def _held(self, complaint: str) -> Take:
+        hold = self._lock._takes.latest(task_token())
+        if hold is None:
+            raise RuntimeError(complaint)
+        self._lock._proxy._check_valid(hold)
+        return hold
+
+
+class Semaphore(Entered):
+    """And BoundedSemaphore."""
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._acquire(task_token(), new_ticket())
+
+    async def _acquire(self, task: int, ticket: Ticket) -> bool:
+        answer = await loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._takes.note(Take(task, ticket, answer.session))
+        return True
+
+    def release(self) -> Said:
+        task = task_token()
+        permit = self._takes.give_back(task)
+        if permit is not None:
+            return self._change("release", 1, permit.session)
+        if task == self._takes.unwinding:
+            return self._change("release", 1, PARENTS)  # refused, unless things are counted
+        if self._target.kind == "Semaphore":
+            return self._change("release", 1)
+        return loops.say_now(self._question("release", calls.CHANGE, 1))  # it may be one too many
+
+    def locked(self) -> bool:
+        return not self._read("value")
+
+
+class Event(Shared):
+    """A flag."""
+
+    async def wait(self) -> bool:
+        ticket = new_ticket()
+        await loops.ask(self._question("wait", calls.WAIT_EVENT, ticket.token))
+        return True
+
+    def is_set(self) -> bool:
+        return bool(self._read("is_set"))
+
+    def set(self) -> Said:
+        return self._change("set")
+
+    def clear(self) -> Said:
+        return self._change("clear")
+
+
+class Barrier(Shared):
+    """A party that is cancelled is withdrawn. (An undo would break it, as the end of a process does.)"""
+
+    async def wait(self) -> int:
+        ticket = new_ticket()
+        meet = self._question("meet", calls.WAIT_BARRIER, ticket.token)
+        wait = self._question("wait", calls.WAIT_BARRIER, False, ticket.token)
+        answer = await _ask_either(meet, wait, unheard=lambda _: None)
+        return int(answer.value[0])
+
+    async def reset(self) -> None:
+        await loops.say(self._question("reset", CHANGE_IN_TURN), self)
+
+    async def abort(self) -> None:
+        await loops.say(self._question("abort", CHANGE_IN_TURN), self)
+
+    @property
+    def parties(self) -> int:
+        return int(self._proxy.parties)
+
+    @property
+    def n_waiting(self) -> int:
+        return int(self._read("state")[1])
+
+    @property
+    def broken(self) -> bool:
+        return bool(self._read("state")[2])
+
+
+class Queue(Shared):
+    """And LifoQueue and PriorityQueue."""
+
+    async def put(self, item: Any) -> None:
+        ticket = new_ticket()
+        arguments = (*self._packed(item), ticket.token)
+        put = self._question("put", calls.PUT, True, *arguments)
+        await _ask_either(self._question("offer", calls.OFFER, *arguments), put)
+
+    def put_nowait(self, item: Any) -> None:
+        with _as_asyncio():
+            loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, *self._packed(item)))
+
+    def _packed(self, item: Any) -> tuple[bytes, Any]:
+        return encode_item(item, self._proxy._serializer), self._proxy._priority(item)
+
+    def get(self) -> Coroutine[Any, Any, Any]:
+        return self._get_for(task_token(), new_ticket())
+
+    async def _get_for(self, task: int, ticket: Ticket) -> Any:
+        with _as_asyncio():
+            answer = await loops.ask(self._question("get", calls.GET, True, ticket.token))
+        return self._unpacked(task, ticket, answer)
+
+    def get_nowait(self) -> Any:
+        ticket = new_ticket()
+        with _as_asyncio():
+            answer = loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
+        return self._unpacked(task_token(), ticket, answer)
+
+    def _unpacked(self, task: int, ticket: Ticket, answer: Answer) -> Any:
+        self._takes.note(Take(task, ticket, answer.session))
+        return read_item(self._proxy, answer.value, self._proxy._serializer)
+
+    def task_done(self) -> Said:
+        take = self._takes.give_back(task_token())
+        if take is None:
+            return loops.say_now(self._question("task_done", calls.CHANGE))  # it may be one too many
+        if not runtime.client().holds_are_valid(take.session):
+            raise LockLost(f"{self._target}: the item went back, or was lost, when session {take.session} ended")
+        return self._change("task_done", take.token, take.session)
+
+    async def join(self) -> None:
+        ticket = new_ticket()
+        await loops.ask(self._question("join", calls.JOIN, ticket.token))
+
+    def shutdown(self, immediate: bool = False) -> Said:
+        return self._change("shutdown", bool(immediate))
+
+    def qsize(self) -> int:
+        return int(self._read("qsize"))
+
+    def empty(self) -> bool:
+        return not self.qsize()
+
+    def full(self) -> bool:
+        size, maxsize, _, _ = self._read("state")
+        return bool(0 < maxsize <= size)
+
+    @property
+    def maxsize(self) -> int:
+        return int(self._read("state")[1])
+
+
+# --- how an object gets these methods -------------------------------------------------------------------------------
+
+_KINDS: Final[dict[str, tuple[type[Shared], Any]]] = {
+    "Lock": (Lock, mirrored.Lock),
+    "RLock": (Lock, mirrored.RLock),
+    "Condition": (Condition, mirrored.Condition),
+    "Semaphore": (Semaphore, mirrored.Semaphore),
+    "BoundedSemaphore": (Semaphore, mirrored.BoundedSemaphore),
+    "Event": (Event, mirrored.Event),
+    "Barrier": (Barrier, mirrored.Barrier),
+    "Queue": (Queue, queue.Queue),
+    "LifoQueue": (Queue, queue.LifoQueue),
+    "PriorityQueue": (Queue, queue.PriorityQueue),
+}
+"""Of each kind: its methods for coroutines, and the class that threads have."""
+
+
+def proxy_for(kind: str, named: Name, *arguments: Any, **options: Any) -> Any:
+    """What a thread has that makes the object with these arguments."""
+    cls = _KINDS[kind][1]
+    if kind == "Condition":  # whose constructor would name the lock, too
+        proxy = cls._proxy_called(named)
+        (proxy._lock,) = arguments
+    else:
+        proxy = cls(*arguments, name=kind, **options)
+        proxy._proxy_be(named, proxy._proxy_target.arguments)
+    return proxy
+
+
+def become(made: Any, proxy: Any) -> None:
+    """From here on it is the group's."""
+    cls: type = made._proxy_plain or type(made)
+    cls = _shared_class(cls)
+    made._proxy = proxy
+    made.__class__ = cls
+
+
+@functools.cache
+def _shared_class(cls: type[Any]) -> type[Any]:
+    """What objects of `cls` are when shared. A user's methods stay in front, so that `super()` leads here."""
+    ours: Any = next(base for base in cls.__mro__ if "_proxy_kind" in vars(base))
+    methods = _KINDS[ours._proxy_kind][0]
+    own = [name for name in ("_get", "_put") if getattr(cls, name, None) is not getattr(ours, name, None)]
+    if own:
+        raise TypeError(
+            f"{cls.__qualname__} has a {own[0]} of its own, and the items of a shared queue are kept by the servers:"
+            " override put, put_nowait, get and get_nowait instead"
+        )
+    body = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__doc__": cls.__doc__}
+    bases = (methods, cls) if cls is ours else (cls, _shared_class(ours))
+    known = {"_proxy_plain": cls, "_proxy_methods": methods}
+    return types.new_class(cls.__name__, bases, exec_body=lambda names: names.update(body, **known))
+
+
+def _revive(cls: Any, proxy: Any) -> Any:
+    made = cls.__new__(cls)
+    become(made, proxy)
+    return made

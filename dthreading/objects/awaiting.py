@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes for coroutines: the same stubs, on a stand-in whose calls are awaited.
+
+What a method has done cannot be undone. So a cancelled call waits for the group's verdict: either it has not happened,
+and is cancelled; or it has, and returns, and the task is cancelled at its next await.
+"""
+
+# ruff: noqa: SLF001 - the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+from typing import Any, NamedTuple
+
+from dthreading.connection import loops
+from dthreading.connection.telling import logger
+from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
+from dthreading.objects.shared import NO_CLASSES, Method, Shared
+from dthreading.session.calls import READ, Question
+
+__all__ = ["Awaited", "Caller"]
+
+
+class Caller:
+    """Stands in for the object while a method hands on its arguments."""
+
+    def __init__(self, owner: Shared) -> None:
+        self._owner = owner
+
+    async def _shared_call(self, method: Method, values: list[Any]) -> Any:
+        owner = self._owner
+        arguments = owner._shared_arguments(method, values)
+        try:
+            answer = await self._ask(method, arguments)
+        except TypeError as mismatch:
+            if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+                raise
+            await asyncio.to_thread(owner._proxy_exist, READ, None)  # brings the class, or says why it cannot
+            answer = await self._ask(method, arguments)
+        result = owner._shared_result(answer)
+        return Awaited(owner) if result is owner else result
+
+    async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+        owner = self._owner
+        if not owner._proxy_settled:
+            owner._proxy_settle()
+        leash = owner._proxy_leash  # held to the end: another thread may turn the proxy while this call is on its way
+        question = Question(leash.target, method.operation, arguments, method.manner)
+        if method.manner is READ:
+            return (await loops.ask(question)).value
+        errand, postponing = loops.Errand(question), loops.Postponing()
+        try:
+            return (await errand.answer()).value
+        except asyncio.CancelledError as cancelled:
+            try:
+                answer = await errand.verdict()
+            except (DThreadingError, TypeError) as error:
+                if isinstance(error, OutcomeUnknown):
+                    logger.warning("a call that was cancelled: %s", error)
+                raise cancelled from None
+            if answer is None or answer.value is False:
+                raise
+            postponing.postpone(cancelled)
+            return answer.value
+        finally:
+            errand.leave()
+
+
+class _Leaving(NamedTuple):
+    """The same for `__exit__`, which happens whatever becomes of its task."""
+
+    owner: Shared
+
+    def _shared_call(self, method: Method, values: list[Any]) -> loops.Said:
+        arguments = self.owner._shared_arguments(method, values)
+        return loops.say(Question(self.owner._proxy_target, method.operation, arguments, method.manner), self.owner)
+
+
+class Awaited:
+    """An object whose methods and properties are awaited. So is `object[key]`, and `with` is `async with`."""
+
+    _awaited: Shared
+
+    def __init__(self, owner: Shared) -> None:
+        object.__setattr__(self, "_awaited", owner)
+
+    def __getattr__(self, name: str) -> Any:
+        owner = self._awaited
+        member = inspect.getattr_static(type(owner), name, None)
+        if isinstance(member, property) and hasattr(member.fget, "__wrapped__"):
+            return member.__get__(Caller(owner))
+        if inspect.isfunction(member) and hasattr(member, "__wrapped__"):  # a stub
+            return functools.partial(member, Caller(owner))
+        return getattr(owner, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        raise AttributeError(f"an assignment cannot be awaited: give {type(self._awaited).__name__} a method for it")
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.__getattr__("__getitem__")(key)
+
+    __iter__ = None  # or Python would count through `__getitem__` for ever
+
+    async def __aenter__(self) -> Any:
+        return await self.__getattr__("__enter__")()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> Any:
+        owner: Any = self._awaited
+        left = type(owner).__exit__(_Leaving(owner), kind, *error)
+        return await loops.wait_at_exit(left, kind) and owner._shared_result(left.answer.value)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Awaited, (self._awaited,)
+
+    def __repr__(self) -> str:
+        return f"awaited({self._awaited!r})"

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A FastAPI service with many workers: one of them runs the nightly job, and each user has two uploads at a time.
+
+pip install fastapi uvicorn
+uvicorn --app-dir examples web_service:app --workers 4
+curl --data-binary @README.md http://127.0.0.1:8000/uploads/ada
+"""
+
+import contextlib
+import hashlib
+import os
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from fastapi import FastAPI, HTTPException, Request
+
+import dthreading.asyncio as asyncio
+from dthreading import LockLost
+
+DAY_S = float(os.environ.get("DAY_S", "86400"))
+"""The job runs whenever the time since 1970 is a multiple of this: at midnight UTC."""
+
+UPLOADS_MAX = 2
+WAIT_S = 1.0
+"""How long one more upload waits for its turn before it is refused."""
+
+
+def nightly_job(fence: int | None) -> None:
+    """Whatever it writes to should refuse a smaller fence than it has seen: see docs/guarantees.md."""
+    with Path("nightly.log").open("a") as log:
+        log.write(f"{os.getpid()} {fence}\n")
+
+
+async def run_nightly() -> None:
+    """All workers stand in line for the lock. Who has it runs the job; when he ends, or dies, the next one does."""
+    lock = asyncio.Lock(name="nightly job")
+    while True:
+        with contextlib.suppress(LockLost):  # this worker was cut off for a whole lease: back into the line
+            async with lock:
+                while True:
+                    await asyncio.sleep(DAY_S - time.time() % DAY_S)
+                    await asyncio.to_thread(nightly_job, lock.fence)  # to read the fence raises if the lock is lost
+
+
+@contextlib.asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+    """Of one worker."""
+    nightly = asyncio.create_task(run_nightly())
+    yield
+    nightly.cancel()
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.post("/uploads/{user}")
+async def upload(user: str, request: Request) -> dict[str, str]:
+    """The limit holds over all workers. A semaphore that nobody uses costs nothing, so there is one for each user."""
+    uploads = asyncio.Semaphore(UPLOADS_MAX, name=f"uploads of {user}")
+    try:
+        async with asyncio.timeout(WAIT_S) as waiting, uploads:
+            waiting.reschedule(None)  # it is our turn, for as long as it takes
+            digest = hashlib.sha256()
+            async for chunk in request.stream():
+                digest.update(chunk)
+    except TimeoutError:
+        raise HTTPException(429, f"{user} has {UPLOADS_MAX} uploads under way") from None
+    return {"sha256": digest.hexdigest()}

@@ -1,0 +1,259 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tasks that are cancelled at random moments, and what docs/guarantees.md says to hold then.
+
+Each round has objects of its own, and looks at them as a program can. The same rounds run in simulated worlds and
+against real replicas.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
+
+from dthreading import asyncio
+from dthreading.connection import loops, runtime
+from dthreading.errors import DThreadingError
+from dthreading.session.calls import WAIT_BARRIER
+
+Work = Coroutine[Any, Any, Any]
+
+
+async def upgraded() -> None:
+    """Until a group that was formed a moment ago has gone on to the machine version for which all this is promised."""
+    meet = asyncio.Barrier(1, name="upgraded")._question("meet", WAIT_BARRIER, 0)
+    while True:
+        with contextlib.suppress(TypeError):
+            await loops.ask(meet)
+            return
+        await asyncio.sleep(0.01)
+
+
+class Rounds:
+    """Those of one event loop.
+
+    Args:
+        prefix: of all names.
+        luck: draws everything.
+        trip_s: about how long a call takes.
+        stall: blocks the loop for so many seconds, while answers come that nobody reads.
+
+    """
+
+    def __init__(self, prefix: str, luck: random.Random, trip_s: float, stall: Callable[[float], object]) -> None:
+        self.seen: Counter[str] = Counter()
+        self._prefix = prefix
+        self._luck = luck
+        self._trip_s = trip_s
+        self._stall = stall
+        self._name = prefix
+
+    async def one(self) -> None:
+        """Any round. One that a session has not outlasted says nothing: the loss has given things back by itself."""
+        play = self._luck.choice((self.lock, self.semaphore, self.items, self.puts, self.notify, self.party, self.flag))
+        self.seen["rounds"] += 1
+        self._name = f"{self._prefix} {self.seen['rounds']}"
+        client = runtime.client()
+        session = client.session
+        try:
+            await play()
+        except (DThreadingError, asyncio.BrokenBarrierError, AssertionError) as error:
+            is_late = "is not held up" in str(error)
+            if not is_late and client.holds_are_valid(session):
+                raise
+            self.seen["void"] += 1
+        else:
+            self.seen[play.__name__] += 1
+
+    # --- what they are made of
+
+    async def pause(self, trips: float = 3.0) -> None:
+        """For no time at all, for some turns of the loop, for some calls' time, or with the loop blocked."""
+        way = self._luck.random()
+        if way < 0.25:
+            for _ in range(self._luck.randrange(3)):
+                await asyncio.sleep(0)
+        else:
+            await asyncio.sleep(self._luck.uniform(0, trips * self._trip_s))
+            if way < 0.5:
+                self._stall(2 * self._trip_s)
+
+    async def struck(self, works: Iterable[Work], share: float = 1.0) -> None:
+        """Runs them, and cancels that share of them, some twice. Returns when all have ended."""
+
+        async def strike(task: asyncio.Task[Any]) -> None:
+            for _ in range(self._luck.choice((1, 1, 2))):
+                await self.pause(6.0)
+                self.seen["cancelled"] += task.cancel()
+
+        tasks = [asyncio.create_task(work) for work in works]
+        strikes = [strike(task) for task in tasks if self._luck.random() < share]
+        for outcome in await asyncio.gather(*tasks, *strikes, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    async def crowd(self, guard: Any, room: int) -> None:
+        """Tasks go in and out, or do not get that far."""
+        inside: list[None] = []
+
+        async def visit() -> None:
+            for _ in range(2):
+                async with guard:
+                    inside.append(None)
+                    try:
+                        assert len(inside) <= room, "too many are inside"
+                        await self.pause(1.0)
+                    finally:
+                        inside.pop()
+
+        await self.struck([visit() for _ in range(5)])
+
+    # --- the rounds
+
+    async def lock(self) -> None:
+        """Nothing is held. (A Condition's own lock is of another kind.)"""
+        lock = self._luck.choice((asyncio.Lock, asyncio.Condition))(name=self._name)
+        await self.crowd(lock, 1)
+        assert not lock.locked(), "a lock is held for a task that has ended"
+
+    async def semaphore(self) -> None:
+        """No permit is gone, and none has come."""
+        permits = asyncio.Semaphore(2, name=self._name)
+        await self.crowd(permits, 2)
+        assert permits._read("value") == 2, "permits were lost, or made"
+
+    def queue(self) -> Any:
+        kind = self._luck.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
+        return kind(self._luck.choice((0, 1, 3)), name=self._name, redeliver=self._luck.random() < 0.5)
+
+    def drained(self, queue: Any) -> list[int]:
+        """All that is left. Then no task is unfinished."""
+        left = []
+        with contextlib.suppress(asyncio.QueueEmpty):
+            while True:
+                left.append(queue.get_nowait())
+                queue.task_done()
+        assert queue._read("state")[2] == 0, "join() would wait for ever"
+        return left
+
+    async def items(self) -> None:
+        """Each item that was put is got once; one whose put was cancelled once at most."""
+        queue, put, got = self.queue(), [], []
+
+        async def produce(first: int) -> None:
+            for item in range(first, first + 3):
+                await queue.put(item)
+                put.append(item)
+
+        async def consume() -> None:
+            while True:
+                got.append(await queue.get())
+                ahead = asyncio.ensure_future(queue.get())  # under way while the task of the former is done
+                try:
+                    await self.pause(1.0)
+                finally:
+                    queue.task_done()
+                    if not ahead.cancel():
+                        got.append(ahead.result())
+                        queue.task_done()
+                    gets.append(ahead)
+
+        gets: list[asyncio.Future[int]] = []
+        await self.struck([produce(0), produce(10), consume(), consume(), consume()])
+        await asyncio.gather(*gets, return_exceptions=True)
+        got += self.drained(queue)
+        assert len(got) == len(set(got)), f"an item came twice: {got}"
+        assert set(put) <= set(got), f"an item is lost: {put}, {got}"
+
+    async def puts(self) -> None:
+        """Where nobody gets, a put that was cancelled has not happened."""
+        queue, put = self.queue(), []
+
+        async def produce(item: int) -> None:
+            await queue.put(item)
+            put.append(item)
+
+        await self.struck([produce(item) for item in range(5)])
+        assert sorted(self.drained(queue)) == sorted(put), "a put that was cancelled has happened"
+
+    async def notify(self) -> None:
+        """A waiter that is cancelled holds the lock, and has not used the notification up."""
+        condition = asyncio.Condition(name=self._name)
+        woken: list[None] = []
+        fences: list[int] = []
+
+        async def wait(waits: asyncio.locks.Event) -> None:
+            try:
+                async with condition:
+                    waits.set()
+                    before = condition.fence
+                    try:
+                        await condition.wait()
+                        woken.append(None)
+                    finally:
+                        assert condition.fence is not None, "a wait has ended without the lock"
+                        assert condition.fence == before or condition.fence not in fences
+                        fences.append(condition.fence)
+            finally:
+                waits.set()
+
+        async def begin() -> asyncio.Task[None]:
+            waits = asyncio.locks.Event()
+            task = asyncio.create_task(wait(waits))
+            await waits.wait()
+            return task
+
+        async def tell() -> None:
+            await self.pause()
+            async with condition:
+                condition.notify()
+
+        first, second = await begin(), await begin()
+        try:
+            await asyncio.gather(self.struck([_awaiting(first)]), tell())
+            await asyncio.gather(first, return_exceptions=True)
+            assert woken or condition._read("waiters") == 0, "a notification was spent on a waiter that was cancelled"
+        finally:
+            first.cancel()
+            second.cancel()
+            ends = await asyncio.gather(first, second, return_exceptions=True)
+        for end in ends:
+            if isinstance(end, Exception):
+                raise end
+        assert not condition.locked(), "the lock of a condition is held for a task that has ended"
+
+    async def party(self) -> None:
+        """Those that are cancelled leave, and the others wait on."""
+        barrier = asyncio.Barrier(4, name=self._name)
+        leaving = asyncio.create_task(self.struck([barrier.wait(), barrier.wait()]))
+        await self.pause(0.5)
+        staying = [asyncio.create_task(barrier.wait())]
+        try:
+            await leaving
+            assert not barrier.broken, "a party that was cancelled has broken a barrier"
+            assert barrier.n_waiting <= 1, "a party that was cancelled still counts"
+            staying += [asyncio.create_task(barrier.wait()) for _ in range(3)]
+            assert sorted(await asyncio.gather(*staying)) == [0, 1, 2, 3]
+        finally:
+            for task in staying:
+                task.cancel()
+            await asyncio.gather(*staying, return_exceptions=True)
+
+    async def flag(self) -> None:
+        """What returns at once happens, and in its order, whatever becomes of who awaits it."""
+        event, is_up = asyncio.Event(name=self._name), False
+        for _ in range(4):
+            is_up = not is_up if self._luck.random() < 0.8 else is_up
+            said = event.set() if is_up else event.clear()
+            if self._luck.random() < 0.3:
+                await self.struck([_awaiting(said)])
+            elif self._luck.random() < 0.5:
+                await self.pause(1.0)
+        assert event.is_set() == is_up, "a call has overtaken another"
+        await event.clear()
+
+
+async def _awaiting(awaitable: Any) -> None:
+    await awaitable

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tests of `dthreading.asyncio` that are coroutines run in a loop of their own, on a group within the process."""
+
+import asyncio
+import inspect
+
+import pytest
+
+from dthreading.testing import local
+
+WAIT_S = 60
+"""For what must happen. Nothing is judged by how long it took."""
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    test = pyfuncitem.obj
+    if not inspect.iscoroutinefunction(test):
+        return None
+    asyncio.run(
+        asyncio.wait_for(test(**{name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}), WAIT_S)
+    )
+    return True
+
+
+@pytest.fixture(autouse=True)
+def group(monkeypatch):
+    """Its objects must not have broken by the end."""
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    with local.group() as running:
+        yield running
+        assert not running.faults
+
+
+@pytest.fixture
+def granted(group):
+    """`await granted(call)`: its task, once the group has answered it and before the task has heard so."""
+
+    async def begin(call, then=lambda: None):
+        task = asyncio.ensure_future(call)
+        await asyncio.sleep(0)
+        assert not task.done(), "it is to wait until `then` has happened"
+        then()
+        group.catch_up()
+        return task
+
+    return begin

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes, awaited."""
+
+import asyncio
+import pickle
+
+import pytest
+
+from dthreading.objects import awaited, named, reads, replicated, when
+
+
+@replicated
+class Jobs:
+    LIMIT = 3
+
+    def __init__(self):
+        self.waiting = []
+        self.inside = 0
+
+    def put(self, job):
+        if job is None:
+            raise ValueError("no job")
+        self.waiting.append(job)
+
+    @when(lambda self: self.waiting)
+    def take(self):
+        return self.waiting.pop(0)
+
+    @property
+    def state(self):
+        return len(self.waiting), self.inside
+
+    @reads
+    def __getitem__(self, index):
+        return self.waiting[index]
+
+    def __enter__(self):
+        self.inside += 1
+        return self
+
+    def __exit__(self, kind, error, traceback):
+        self.inside -= 1
+        return kind == "KeyError"
+
+
+async def test_methods_and_properties_are_awaited():
+    """The first call brings the class."""
+    jobs = awaited(named("jobs", Jobs))
+    assert await asyncio.gather(jobs.take(), jobs.put("first")) == ["first", None]
+    await awaited(named("jobs", Jobs).put)(job="second")
+    assert (await jobs.state, await jobs[0], jobs.LIMIT, jobs.name) == ((1, 0), "second", 3, "jobs")
+    assert await pickle.loads(pickle.dumps(jobs)).take() == "second"
+    with pytest.raises(ValueError, match="no job"):
+        await jobs.put(None)
+
+
+async def test_what_cannot_be_awaited_says_so():
+    jobs = awaited(named("jobs", Jobs))
+    with pytest.raises(TypeError, match="missing 1 required"):
+        jobs.put()
+    with pytest.raises(AttributeError, match="kept by the group"):
+        jobs.waiting
+    with pytest.raises(AttributeError, match="cannot be awaited"):
+        jobs.state = 1
+    with pytest.raises(TypeError, match="not iterable"):
+        list(jobs)
+    with pytest.raises(TypeError, match="takes a replicated object"):
+        awaited(Jobs)
+
+
+async def test_a_block_is_left_whatever_ends_it():
+    jobs = awaited(named("jobs", Jobs))
+    async with jobs as inside:
+        assert await inside.state == (0, 1)
+        raise KeyError
+
+    async def wait_in_vain():
+        async with asyncio.timeout(None) as limit, jobs:
+            limit.reschedule(0)
+            await jobs.take()
+
+    with pytest.raises(TimeoutError):
+        await wait_in_vain()
+    assert await jobs.state == (0, 0)
+
+
+async def test_a_call_that_is_cancelled_while_it_waits_has_not_happened(granted):
+    blocking = named("jobs", Jobs)
+    assert blocking.state == (0, 0)
+    task = await granted(awaited(blocking).take())
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    blocking.put("job")
+    assert blocking.state == (1, 0)
+
+
+async def test_one_that_has_happened_returns_and_the_next_await_is_cancelled(granted):
+    blocking, got = named("jobs", Jobs), []
+    assert blocking.state == (0, 0)
+
+    async def work():
+        got.append(await awaited(blocking).take())
+        for _ in range(3):
+            await asyncio.sleep(0)
+
+    task = await granted(work(), lambda: blocking.put("job"))
+    while blocking.state != (0, 0):
+        pass  # until the job is taken, of which the loop hears nothing meanwhile
+    task.cancel("enough")
+    with pytest.raises(asyncio.CancelledError, match="enough"):
+        await task
+    assert (got, task.cancelling()) == (["job"], 1)

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A private object is asyncio's own until it is pickled. Then the group has it, with its state and its waiters."""
+
+import pickle
+import threading
+
+import pytest
+
+from dthreading import asyncio
+
+
+def copied(one):
+    return pickle.loads(pickle.dumps(one))
+
+
+async def waiting(*calls):
+    tasks = [asyncio.ensure_future(call) for call in calls]
+    await asyncio.sleep(0)
+    return asyncio.gather(*tasks)
+
+
+async def test_a_private_one_needs_no_group(group):
+    queue, event, item = asyncio.Queue(), asyncio.Event(), object()
+    await queue.put(item)
+    assert await queue.get() is item
+    await queue.task_done()
+    await event.set()
+    async with asyncio.Condition() as _, asyncio.BoundedSemaphore(), asyncio.Barrier(1):
+        assert not group.own.session
+
+
+@pytest.mark.parametrize(("kind", "order"), [("Queue", [3, 2]), ("LifoQueue", [3, 1]), ("PriorityQueue", [2, 3])])
+async def test_items_and_tasks_move_along(kind, order):
+    queue = getattr(asyncio, kind)(3)
+    for item in 1, 3, 2:
+        await queue.put(item)
+    await queue.get()
+    joined = await waiting(queue.join())
+    other = copied(queue)
+    assert [await other.get(), await other.get()] == order
+    for _ in range(3):
+        assert not joined.done()
+        await queue.task_done()
+    await joined
+
+
+async def test_getters_and_putters_go_on_in_the_group():
+    """One of each was woken, and has not run yet."""
+    empty, full = asyncio.Queue(), asyncio.Queue(1)
+    full.put_nowait(0)
+    got, put = await waiting(empty.get(), empty.get()), await waiting(full.put(1), full.put(2))
+    empty.put_nowait("before")
+    full.get_nowait()
+    other_empty, other_full = copied((empty, full))
+    await other_empty.put("after")
+    assert sorted(await got) == ["after", "before"]
+    assert sorted([await other_full.get(), await other_full.get()]) == [1, 2]
+    await put
+
+
+@pytest.mark.parametrize("is_woken", [False, True])
+@pytest.mark.parametrize("kind", ["Lock", "Semaphore", "BoundedSemaphore", "Condition"])
+async def test_who_holds_it_and_who_waits(kind, is_woken):
+    guard, inside = getattr(asyncio, kind)(), []
+
+    async def visit():
+        async with guard:
+            inside.append(guard.locked())
+
+    await guard.acquire()
+    visits = await waiting(visit(), visit())
+    if is_woken:
+        guard.release()
+    other = copied(guard)
+    assert other.locked() != is_woken
+    if not is_woken:
+        guard.release()
+    await visits
+    assert inside == [True, True]
+    assert not other.locked()
+
+
+async def test_those_who_wait_for_a_signal():
+    event, barrier, lock, told = asyncio.Event(), asyncio.Barrier(2), asyncio.Lock(), []
+    condition = asyncio.Condition(lock)
+
+    async def wait():
+        async with condition:
+            await condition.wait_for(lambda: told)
+
+    waiters = await waiting(event.wait(), barrier.wait(), wait())
+    copied(lock)  # and the condition with it
+    other_event, other_barrier, other_condition = copied((event, barrier, condition))
+    other_event.set()
+    await other_barrier.wait()
+    async with other_condition:
+        told.append(True)
+        other_condition.notify_all()
+    await waiters
+
+
+async def test_an_executor_pickles_in_a_thread_of_its_own():
+    """While the loop goes on, or while it waits for that thread."""
+    queue, event, others = asyncio.Queue(), asyncio.Event(), []
+    got = await waiting(queue.get())
+    await (await asyncio.to_thread(copied, queue)).put("item")
+    assert await got == ["item"]
+    event.set()
+    thread = threading.Thread(target=lambda: others.append(copied(event)))
+    thread.start()
+    thread.join()
+    assert others[0].is_set()
+
+
+async def test_what_cannot_be_sent_leaves_it_as_it_was():
+    queue, item = asyncio.Queue(), threading.Lock()
+    queue.put_nowait(item)
+    with pytest.raises(TypeError):
+        pickle.dumps(queue)
+    assert await queue.get() is item
+
+
+async def test_a_fence_shares_its_lock():
+    lock = asyncio.Lock()
+    async with lock:
+        assert lock.fence > 0
+    assert (lock.locked(), lock.fence) == (False, None)

@@ -1,0 +1,292 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Shared locks and queues of asyncio: with threads, among tasks, and when a task is cancelled at the worst moment."""
+
+import asyncio as plain
+import gc
+import pickle
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading import asyncio
+from dthreading.connection import reporting
+
+by_its_place = asyncio.Lock()
+
+
+async def cancelled(task):
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+def test_all_else_is_asyncios_own(monkeypatch):
+    """Also what a tool has put there since."""
+    ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
+    assert ours == asyncio._OURS
+    assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)
+    assert set(plain.__all__) <= set(dir(asyncio))
+    assert asyncio.subprocess is plain.subprocess
+    monkeypatch.setattr(plain, "run", len)
+    assert asyncio.run is len
+
+
+def test_who_shares_what_is_decided_as_for_threads():
+    assert by_its_place.name.endswith("test_shared.by_its_place")
+    assert asyncio.Queue[int](name="given").name == "given"
+    assert not hasattr(asyncio.Lock(), "name")
+    assert not hasattr(type(by_its_place)(), "name")
+
+
+async def test_threads_have_the_same_objects():
+    lock, queue = dthreading.Lock(name="lock"), dthreading.queue.PriorityQueue(2, name="queue")
+    async with asyncio.Lock(name="lock") as nothing:
+        assert nothing is None
+        assert not lock.acquire(blocking=False)
+    assert not lock.locked()
+    queue.put((2, "thread"))
+    ours = asyncio.PriorityQueue(2, name="queue")
+    await ours.put((1, "task"))
+    assert (ours.full(), ours.qsize(), ours.maxsize) == (True, 2, 2)
+    with pytest.raises(asyncio.QueueFull):
+        ours.put_nowait((3, "more"))
+    assert [queue.get(), await ours.get()] == [(1, "task"), (2, "thread")]
+    with pytest.raises(asyncio.QueueEmpty):
+        ours.get_nowait()
+    passed = await asyncio.gather(
+        asyncio.Barrier(2, name="barrier").wait(), asyncio.to_thread(dthreading.Barrier(2, name="barrier").wait)
+    )
+    assert sorted(passed) == [0, 1]
+
+
+async def test_a_thread_notifies_a_task():
+    """The lock of a Condition is an RLock for threads; for a task it is not."""
+    condition, theirs = asyncio.Condition(name="told"), dthreading.Condition(name="told")
+
+    def notify():
+        with theirs:
+            theirs.notify()
+
+    async with condition:
+        again = asyncio.ensure_future(condition.acquire())
+        await asyncio.sleep(0)
+        assert condition.locked()
+        await cancelled(again)
+        await asyncio.gather(condition.wait(), asyncio.to_thread(notify))
+
+
+async def test_a_grant_that_was_not_read_goes_to_the_next(granted):
+    lock = asyncio.Lock(name="lock")
+    await lock.acquire()
+    first = await granted(lock.acquire())
+    second = await granted(lock.acquire(), lock.release)
+    await cancelled(first)
+    assert await second
+    await lock.release()
+    assert not lock.locked()
+
+
+async def test_an_item_that_was_not_read_goes_back_to_the_front(granted):
+    queue = asyncio.Queue(name="queue")
+    await cancelled(await granted(queue.get(), lambda: (queue.put_nowait(1), queue.put_nowait(2))))
+    assert [queue.get_nowait(), queue.get_nowait()] == [1, 2]
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+async def test_a_put_that_was_not_read_is_taken_back(granted, kind):
+    queue = getattr(asyncio, kind)(1, name="queue")
+    queue.put_nowait(1)
+    await cancelled(await granted(queue.put(2), queue.get_nowait))
+    assert queue.empty()
+    queue.task_done()
+    await queue.join()
+
+
+async def test_a_put_whose_item_somebody_has_counts(granted):
+    queue, got = asyncio.Queue(1, name="queue"), []
+    queue.put_nowait(1)
+    await cancelled(await granted(queue.put(2), lambda: got.extend([queue.get_nowait(), queue.get_nowait()])))
+    assert (got, queue.qsize()) == ([1, 2], 0)
+
+
+async def test_what_a_block_has_got_outlives_a_cancellation_at_its_end(group, monkeypatch):
+    """As with asyncio's lock, whose end is no await. The task is cancelled at its next one; a timeout that is over by
+    then cancels nothing.
+    """
+    lock, got = asyncio.Lock(name="lock"), []
+    submit, held_back = group.submit, []
+
+    async def work(strike):
+        async with lock:
+            monkeypatch.setattr(group, "submit", held_back.append)
+            strike()
+        monkeypatch.setattr(group, "submit", submit)
+        submit(held_back.pop())
+        got.append("item")
+
+    async def cancelled_from_outside():
+        await work(lambda: asyncio.get_running_loop().call_soon(asyncio.current_task().cancel))
+        await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(cancelled_from_outside())
+    async with asyncio.timeout(None) as limit:
+        await work(lambda: limit.reschedule(0))
+    await asyncio.sleep(0)
+    assert got == ["item", "item"]
+    assert not lock.locked()
+
+
+async def test_a_lost_hold_frees_nobody_elses(group):
+    """Also where `wait_for` has acquired in a task of its own, as it does before Python 3.12."""
+    lock = asyncio.Lock(name="lock")
+    await asyncio.ensure_future(lock.acquire())
+    group.lose(group.own)
+    await asyncio.create_task(asyncio.wait_for(_acquire(lock), None))
+    with pytest.raises(dthreading.LockLost):
+        lock.fence
+    with pytest.raises(dthreading.LockLost):
+        lock.release()
+    assert lock.locked()
+
+
+async def _acquire(lock):
+    await lock.acquire()
+
+
+async def test_what_went_back_with_a_session_is_not_given_again(group):
+    permits, queue = asyncio.Semaphore(1, name="permits"), asyncio.Queue(name="queue", redeliver=True)
+    queue.put_nowait("job")
+    await queue.get()
+    with pytest.raises(dthreading.LockLost):
+        async with permits:
+            group.lose(group.own)
+    with pytest.raises(dthreading.LockLost):
+        queue.task_done()
+    assert await queue.get() == "job"
+    async with permits:
+        assert permits.locked()
+
+
+async def test_each_task_says_done_of_its_own_item(group):
+    queue = asyncio.Queue(name="queue", redeliver=True)
+    queue.put_nowait("slow")
+    queue.put_nowait("quick")
+
+    async def work():
+        await asyncio.wait_for(queue.get(), 60)
+        await queue.task_done()
+
+    await queue.get()
+    await asyncio.create_task(work())
+    group.lose(group.own)
+    assert [queue.get_nowait(), queue.qsize()] == ["slow", 0]
+
+
+async def test_a_session_is_at_stake_while_a_task_holds_something(group):
+    """Its loss is worth a warning then."""
+    async with asyncio.Lock(name="lock"):
+        assert any(holds(group.own.session) for holds in reporting.holders)
+    assert not any(holds(group.own.session) for holds in reporting.holders)
+
+
+async def test_too_many_are_heard_of_at_once():
+    with pytest.raises(RuntimeError, match="not acquired"):
+        asyncio.Lock(name="lock").release()
+    with pytest.raises(ValueError, match="too many"):
+        asyncio.BoundedSemaphore(name="permits").release()
+    with pytest.raises(ValueError, match="too many"):
+        asyncio.Queue(name="queue").task_done()
+
+
+async def test_a_failure_that_nobody_awaits_is_logged(group, caplog):
+    dthreading.Lock(name="taken").acquire()
+    with pytest.raises(dthreading.ObjectMismatch):
+        await asyncio.Event(name="taken").set()
+    gc.collect()
+    assert not caplog.text
+    asyncio.Event(name="taken").set()
+    group.catch_up()
+    gc.collect()
+    assert "set of Event 'taken' failed, and nobody waits for it" in caplog.text
+
+
+def test_without_a_loop_a_call_waits_and_raises():
+    dthreading.Lock(name="taken").acquire()
+    with pytest.raises(dthreading.ObjectMismatch):
+        asyncio.Event(name="taken").set()
+
+
+def test_a_loop_that_is_closed_keeps_nothing(group):
+    """Neither a grant that had come for it, nor one that comes later, nor a notification."""
+    early, late = dthreading.Lock(name="early"), dthreading.Lock(name="late")
+    condition, theirs = asyncio.Condition(name="told"), dthreading.Condition(name="told")
+
+    async def wait():
+        async with condition:
+            await condition.wait()
+
+    early.acquire(), late.acquire()
+    loop = asyncio.new_event_loop()
+    loop.set_exception_handler(lambda *_: None)
+    for call in asyncio.Lock(name="early").acquire(), asyncio.Lock(name="late").acquire(), wait():
+        loop.create_task(call)
+    while not theirs._peek("waiters"):
+        loop.run_until_complete(asyncio.sleep(0))
+    early.release()
+    group.catch_up()
+    loop.close()
+    late.release()
+    with theirs:
+        theirs.notify()
+    assert all(lock.acquire(timeout=60) for lock in (early, late, theirs))
+
+
+async def test_a_waiter_that_is_thrown_away_releases_nobody_elses_hold():
+    condition = asyncio.Condition(name="told")
+
+    async def wait():
+        async with condition:
+            await condition.wait()
+
+    waiter = wait()
+    while (future := waiter.send(None)) and not condition._read("waiters"):
+        await asyncio.wait([future])
+    async with condition:
+        waiter.close()
+        assert condition.locked()
+        assert condition.fence is not None
+
+
+class Counted(asyncio.Queue):
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.count = 0
+
+    async def put(self, item):
+        self.count += 1
+        await super().put(item)
+
+
+async def test_a_subclass_keeps_its_methods_and_attributes():
+    queue = Counted(name="queue")
+    await queue.put("item")
+    other = pickle.loads(pickle.dumps(queue))
+    assert isinstance(other, Counted)
+    assert (other.count, await other.get()) == (1, "item")
+
+
+def test_what_cannot_be_shared_says_why():
+    class Own(asyncio.Queue):
+        def _put(self, item):
+            pass
+
+    with pytest.raises(TypeError, match="a _put of its own"):
+        Own(name="queue")
+    with pytest.raises(TypeError, match=r"needs a Lock of dthreading\.asyncio"):
+        asyncio.Condition(plain.Lock(), name="told")
+    with pytest.raises(ValueError, match="parties"):
+        asyncio.Barrier(0, name="barrier")
+    with pytest.raises(ValueError, match=">= 0"):
+        asyncio.Semaphore(-1, name="permits")

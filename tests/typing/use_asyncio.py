@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program of asyncio with the import swapped, and its annotations. Checked by mypy --strict, never run."""
+
+from __future__ import annotations
+
+import asyncio as plain
+from typing import Literal, assert_type
+
+import dthreading.asyncio as asyncio  # noqa: PLR0402 - as users write it
+from dthreading.objects import awaited, named
+from dthreading.objects.ready import Counter
+
+
+async def main() -> None:
+    lock = asyncio.Lock(name="orders")
+    theirs: plain.Lock = lock
+    assert_type(await lock.acquire(), Literal[True])
+    assert_type(lock.fence, int | None)
+    await lock.release()
+    async with asyncio.Condition(theirs, name="told") as _, asyncio.timeout(1), asyncio.TaskGroup() as tasks:
+        assert_type(tasks.create_task(asyncio.Barrier(2, name="all").wait()), asyncio.Task[int])
+    jobs: asyncio.Queue[str] = asyncio.PriorityQueue(name="jobs", key=len, redeliver=True)
+    try:
+        assert_type(await asyncio.wait_for(jobs.get(), 1), str)
+    except (asyncio.QueueEmpty, asyncio.CancelledError):
+        await jobs.put(1)  # type: ignore[arg-type]
+    jobs.task_done()
+    await asyncio.create_subprocess_exec("true", stdout=asyncio.subprocess.PIPE)
+    await awaited(named("count", Counter).add)("one")  # type: ignore[arg-type]
+    asyncio.RLock()  # type: ignore[attr-defined]
+
+
+asyncio.run(main())
