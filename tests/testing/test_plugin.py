@@ -147,6 +147,7 @@ def test_each_test_is_by_itself(pytester: pytest.Pytester) -> None:
     assert re.search(r"Log of the replica r1 -+\n(.* replica \d+: .*\n)*.* replica \d+: stopping", said)
     assert re.search("What was done to the group -+\nstop r1, start r1\n", said)
     assert "linked to replica" not in said
+    assert "entries are hidden" not in said
 
 
 def test_what_a_test_has_lost_is_not_what_it_has_started() -> None:

@@ -10,7 +10,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import Any, Final
 
 import pytest
@@ -207,7 +207,8 @@ class Tests:
         """The user's own frames, and what has happened around them."""
         if call.excinfo is None:
             return (yield)
-        with reports.our_frames_hidden():
+        has_frames = getattr(call.excinfo.value, "pytrace", True)
+        with reports.our_frames_hidden() if has_frames else nullcontext():
             report = yield
         if report.failed and call.when != "teardown":
             self._failed = True
