@@ -265,7 +265,16 @@ def test_a_run_whose_faults_cannot_be_had_fails(pytester: pytest.Pytester, fault
     assert "no test has run" in run(pytester, text, "--dthreading=1", status=1, skipped=1)
 
 
+SLOW_TO_SPEAK = """
+from dthreading.testing.machines import ssh
+say = ssh._say
+ssh._say = lambda process, line: (process.wait(), say(process, line))
+"""
+
+
 def test_a_run_whose_host_is_away_fails(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its ssh has ended before a word is said to it."""
+    pytester.makeconftest(SLOW_TO_SPEAK)
     pytester.makefile("", ssh="#!/bin/sh\nexit 255").chmod(0o755)
     monkeypatch.setenv("PATH", str(pytester.path), prepend=":")
     pytester.makefile(".toml", hosts='[a]\nssh = "a.invalid"\naddress = "127.0.0.1"')

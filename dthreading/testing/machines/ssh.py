@@ -102,8 +102,7 @@ class Reached(Site):
 
     def signal(self, process: subprocess.Popen[Any], number: int) -> None:
         """See `Site`."""
-        with contextlib.suppress(BrokenPipeError):  # it has ended
-            _say(process, str(int(number)))
+        _say(process, str(int(number)))
 
 
 class SshGroup(Group):
@@ -183,5 +182,6 @@ class SshGroup(Group):
 
 def _say(process: subprocess.Popen[Any], line: str) -> None:
     assert process.stdin is not None
-    process.stdin.write(line + "\n")
-    process.stdin.flush()
+    with contextlib.suppress(BrokenPipeError):  # it has ended, which whoever reads from it finds out
+        process.stdin.write(line + "\n")
+        process.stdin.flush()
