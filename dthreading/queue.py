@@ -19,6 +19,7 @@ from dthreading.connection import runtime
 from dthreading.errors import ShutDown
 from dthreading.primitives import home_simple as _home_simple  # noqa: F401 - a private SimpleQueue's class
 from dthreading.primitives import mirrored as _mirrored  # noqa: F401 - makes forks know of queues
+from dthreading.primitives import parcels as _parcels
 from dthreading.primitives.home_queues import HousedQueue, LastFirst, SmallestFirst
 from dthreading.primitives.home_rooms import Moved, moved_to
 from dthreading.primitives.misplaced import named_by_keyword
@@ -26,7 +27,7 @@ from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.simple_queue import SimpleQueue, read_item
 from dthreading.primitives.sizes import places
 from dthreading.primitives.taking import Taking
-from dthreading.session.calls import CHANGE, GET, GET_NOWAIT, JOIN, PUT, PUT_NOWAIT, READ
+from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, READ
 from dthreading.wire.values import encode_item, priority_of
 
 if TYPE_CHECKING:
@@ -264,15 +265,20 @@ class Queue(Taking, Generic[T]):
     def _put(self, item: T) -> None:
         way = self._way()
         waits = way.blocking and way.seconds != 0
-        arguments = (waits, encode_item(item, self._serializer), self._priority(item), runtime.thread_token())
-        self._ask("put", arguments, PUT if waits else PUT_NOWAIT, way.seconds if waits else None)
+        body, priority = encode_item(item, self._serializer), self._priority(item)
+        body = _parcels.send(self, body)
+        try:
+            arguments = (waits, body, priority, runtime.thread_token())
+            self._ask("put", arguments, PUT if waits else PUT_NOWAIT, way.seconds if waits else None)
+        except BaseException:
+            _parcels.give_up(self, body)
+            raise
 
     def _get(self) -> T:
         way = self._way()
         waits = way.blocking and way.seconds != 0
         way.reached.append(True)
-        arguments = (waits, runtime.thread_token())
-        answer = self._ask("get", arguments, GET if waits else GET_NOWAIT, way.seconds if waits else None)
+        answer = _parcels.get(self, runtime.thread_token(), way.seconds, waits=waits)
         self._proxy_taken.note(answer.session)
         item: T = read_item(self, answer.value, self._serializer)
         return item

@@ -20,6 +20,7 @@ from dthreading.asyncio import shared
 from dthreading.asyncio.takes import NOBODY, Take, new_ticket
 from dthreading.connection import runtime
 from dthreading.connection.loops import running_loop
+from dthreading.primitives import parcels
 from dthreading.primitives.naming import Name, mint
 from dthreading.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
 from dthreading.wire.messages import Lifetime
@@ -135,7 +136,9 @@ def _fill(made: Any, proxy: Any) -> Iterator[Take]:
 
 def _fill_queue(made: Any, proxy: Any) -> Iterator[Take]:
     items = sorted(made._queue) if made._proxy_kind == "PriorityQueue" else made._queue
-    packed = [(False, encode_item(item, proxy._serializer), proxy._priority(item)) for item in items]
+    packed = [
+        (False, parcels.send(proxy, encode_item(item, proxy._serializer)), proxy._priority(item)) for item in items
+    ]
     for _ in range(min(made._unfinished_tasks - len(packed), TASKS_MAX)):
         proxy._ask("put", (False, b""), PUT_NOWAIT)
         yield _take(proxy, "get")

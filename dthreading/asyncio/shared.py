@@ -24,7 +24,7 @@ from dthreading.asyncio.takes import Take, Takes, new_ticket, task_token
 from dthreading.connection import loops, runtime
 from dthreading.connection.telling import logger
 from dthreading.errors import LockLost
-from dthreading.primitives import mirrored
+from dthreading.primitives import mirrored, parcels
 from dthreading.primitives.records import record_of
 from dthreading.primitives.signals import CHANGE_IN_TURN
 from dthreading.primitives.simple_queue import read_item
@@ -32,6 +32,7 @@ from dthreading.primitives.taking import PARENTS
 from dthreading.session import calls
 from dthreading.session.calls import Question
 from dthreading.wire.values import encode_item
+from dthreading.wire.vouchers import is_voucher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -334,13 +335,34 @@ class Queue(Shared):
 
     async def put(self, item: Any) -> None:
         ticket = new_ticket()
-        arguments = (*self._packed(item), ticket.token)
-        put = self._question("put", calls.PUT, True, *arguments)
-        await _ask_either(self._question("offer", calls.OFFER, *arguments), put)
+        body, priority = self._packed(item)
+        packed, parts = parcels.split(body)
+        with self._moving(packed):
+            try:
+                for part in parts:
+                    await loops.ask(self._question("add_part", calls.CALL, *part))
+            except TypeError:
+                raise parcels.too_large(body) from None
+            put = self._question("put", calls.PUT, True, packed, priority, ticket.token)
+            await _ask_either(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
 
     def put_nowait(self, item: Any) -> None:
+        body, priority = self._packed(item)
         with _as_asyncio():
-            loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, *self._packed(item)))
+            packed = parcels.send(self._proxy, body)
+        with self._moving(packed):
+            loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, packed, priority))
+
+    @contextlib.contextmanager
+    def _moving(self, packed: bytes) -> Iterator[None]:
+        """That item is put or fetched. Of a large one nothing is left half way."""
+        try:
+            with _as_asyncio():
+                yield
+        except BaseException:
+            if is_voucher(packed):
+                loops.say(self._question("give_up", calls.CHANGE, packed), self)
+            raise
 
     def _packed(self, item: Any) -> tuple[bytes, Any]:
         return encode_item(item, self._proxy._serializer), self._proxy._priority(item)
@@ -349,15 +371,33 @@ class Queue(Shared):
         return self._get_for(task_token(), new_ticket())
 
     async def _get_for(self, task: int, ticket: Ticket) -> Any:
-        with _as_asyncio():
-            answer = await loops.ask(self._question("get", calls.GET, True, ticket.token))
-        return self._unpacked(task, ticket, answer)
+        while True:
+            with _as_asyncio():
+                answer = await loops.ask(self._question("get", calls.GET, True, ticket.token))
+            body = await self._receive(answer.value) if is_voucher(answer.value) else answer.value
+            if body is not None:
+                return self._unpacked(task, ticket, answer._replace(value=body))
+
+    async def _receive(self, voucher: bytes) -> bytes | None:
+        """As `parcels.receive`. Its last word is not awaited: a task that is cancelled there would lose the item."""
+        parts: list[bytes] = []
+        with contextlib.suppress(LockLost), self._moving(voucher):
+            while (
+                part := (await loops.ask(self._question("part", calls.READ, voucher, len(parts)))).value
+            ) is not None:
+                parts.append(part)
+            if parcels.has_arrived(self._proxy, voucher):
+                return b"".join(parts)
+        return None
 
     def get_nowait(self) -> Any:
         ticket = new_ticket()
-        with _as_asyncio():
-            answer = loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
-        return self._unpacked(task_token(), ticket, answer)
+        while True:
+            with _as_asyncio():
+                answer = loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
+            body = parcels.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
+            if body is not None:
+                return self._unpacked(task_token(), ticket, answer._replace(value=body))
 
     def _unpacked(self, task: int, ticket: Ticket, answer: Answer) -> Any:
         self._takes.note(Take(task, ticket, answer.session))

@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final
 
 from dthreading.connection import runtime
 from dthreading.errors import ShutDown
+from dthreading.primitives import parcels
 from dthreading.primitives.home_rooms import Housed, Moved, Room, moved_to
 from dthreading.primitives.sizes import places
 from dthreading.session.calls import CHANGE, PUT_NOWAIT
@@ -223,7 +224,8 @@ class HousedQueue(Housed):
         for _ in range(taken if home.has_done else min(taken, TAKEN_MAX)):
             self._ask("put", (False, encode_item(None), None, token), PUT_NOWAIT)
             shared.get(self)
-        each = [(False, item, priority, token) for item, priority in zip(items, home.priorities(), strict=True)]
+        ordered = zip(items, home.priorities(), strict=True)
+        each = [(False, parcels.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
         for _ in range(-taken):  # said to be done before they are taken out
             self._ask("task_done", (token,), CHANGE)

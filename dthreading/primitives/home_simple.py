@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection import runtime
 from dthreading.connection.system import monotonic
+from dthreading.primitives import parcels
 from dthreading.primitives.home import on_its_way, sharing
 from dthreading.primitives.home_rooms import Housed, Moved, moved_to
 from dthreading.primitives.proxy import timeout_in_seconds
@@ -171,7 +172,7 @@ class SimpleQueueAtHome(SimpleQueue[Any], Housed, shared=SimpleQueue):
             pour(line.items, line.leaving)
             items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
             sent += len(items)
-            each = [(False, item, None, token) for item in items]
+            each = [(False, parcels.send(self, item), None, token) for item in items]
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
     def _home_inherited(self, why: object) -> None:

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 from dthreading.connection import runtime
 from dthreading.connection.telling import logger
 from dthreading.errors import ItemUnreadable
+from dthreading.primitives import parcels
 from dthreading.primitives.misplaced import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.session.calls import GET, GET_NOWAIT, PUT_SIMPLE, READ
+from dthreading.session.calls import PUT_SIMPLE, READ
 from dthreading.wire.values import decode_item, encode_item
 
 if TYPE_CHECKING:
@@ -90,8 +91,12 @@ class SimpleQueue(Proxy, Generic[T]):
             raise failure
 
     def _send(self, item: T) -> None:
-        arguments = (False, encode_item(item, self._serializer), None, runtime.thread_token())
-        self._ask("put", arguments, PUT_SIMPLE)
+        body = parcels.send(self, encode_item(item, self._serializer))
+        try:
+            self._ask("put", (False, body, None, runtime.thread_token()), PUT_SIMPLE)
+        except BaseException:
+            parcels.give_up(self, body)
+            raise
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
         """Take the next item out, as `Queue.get` does."""
@@ -99,7 +104,7 @@ class SimpleQueue(Proxy, Generic[T]):
             raise ValueError("'timeout' must be a non-negative number")
         seconds = timeout_in_seconds(timeout) if block else None
         waits = bool(block) and seconds != 0
-        body = self._ask("get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds).value
+        body = parcels.get(self, runtime.thread_token(), seconds, waits=waits).value
         item: T = read_item(self, body, self._serializer)
         return item
 

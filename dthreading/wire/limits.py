@@ -41,8 +41,14 @@ ARGUMENTS_MAX: Final = 16
 """The most arguments of one call."""
 
 ITEM_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The largest queue item after serialization. It must fit a frame, a log record and a catch-up page with room to
-spare."""
+"""The largest queue item, after serialization, that travels whole. It must fit a frame, a log record and a catch-up
+page with room to spare."""
+
+LARGE_ITEM_BYTES_MAX: Final = 256 * 1024 * 1024
+"""The largest one that travels in parts. Every replica keeps it in memory, and writes it to its log and snapshots."""
+
+PART_BYTES: Final = 512 * 1024
+"""One such part: so much keeps the calls of others waiting for a millisecond or two."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
 """Concurrent calls of one session, so concurrent blocked threads of one process. A lane costs about 200 bytes on each

@@ -15,7 +15,7 @@ import msgpack
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import pickles
-from dthreading.wire.limits import ITEM_BYTES_MAX, NESTING_MAX
+from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 from dthreading.wire.survey import SHORT_BYTES, is_suspect, survey
 
@@ -60,8 +60,11 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
         body = _pack(item)
     else:
         body = PICKLED + pickles.dump(item)
-    if len(body) > ITEM_BYTES_MAX:
-        raise LimitExceeded(f"an item of {len(body)} bytes; at most {ITEM_BYTES_MAX} (ITEM_BYTES_MAX) can be queued")
+    if len(body) > LARGE_ITEM_BYTES_MAX:
+        raise LimitExceeded(
+            f"an item of {len(body)} bytes; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
+            " into a file or a database, and its key into the queue"
+        )
     return body
 
 

@@ -16,8 +16,10 @@ from itertools import chain
 from typing import Any, ClassVar, Final, cast
 
 from dthreading.wire.limits import NESTING_MAX
+from dthreading.wire.vouchers import is_voucher
 from replicas.objects.base import Caller, Host, Refused, Replicated, operation
 from replicas.objects.deliveries import COUNT, FORGET, KEEP, Deliveries
+from replicas.objects.parcels import Parcels
 from replicas.objects.stores import Entry, Fifo, Lifo, Sorted, Store
 from replicas.objects.usage import add
 from replicas.objects.waiting import Waiter, WaitQueue
@@ -26,6 +28,15 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 
 _STORE: Final = 0
 _DELIVERY: Final = 1
+_PART: Final = 2
+
+PARCELS_SINCE: Final = 3
+"""The machine version that has brought large items."""
+
+
+def _lane_of(voucher: bytes) -> int:
+    """A voucher is handed out on a lane that no client has: that its `get` was answered says nothing of the item."""
+    return -1 - int.from_bytes(voucher[-7:])
 
 
 class _Putters(WaitQueue):
@@ -64,6 +75,7 @@ class SimpleQueue(Replicated):
         # Invariants: bool(getters) implies that the store is empty. bool(putters) implies that it is full.
         self.store: Store = self.store_class()
         self.deliveries = Deliveries(KEEP if redeliver else self._after_acknowledgement())
+        self.parcels = Parcels(self.weigh)
         self.serial = 0
         self.unfinished = 0
         self.is_shutdown = False
@@ -126,6 +138,54 @@ class SimpleQueue(Replicated):
         """(qsize, maxsize, unfinished tasks, shut down)."""
         return (len(self.store), self.maxsize, self.unfinished, self.is_shutdown)
 
+    # --- large items
+
+    @operation(takes=True, since=PARCELS_SINCE)
+    def add_part(self, call: Caller, voucher: bytes, index: int, part: bytes) -> None:
+        """Of an item that is to be put by its voucher."""
+        if self.is_shutdown:
+            raise Refused("shutdown")
+        if not is_voucher(voucher):
+            raise Refused("value", "that is no voucher")
+        self.parcels.add(call.session, voucher, index, part)
+        self.host.stake(call.session, self)
+
+    @operation(reads=True, since=PARCELS_SINCE)
+    def part(self, call: Caller, voucher: bytes, index: int) -> bytes | None:
+        """Of the item whose voucher the caller has got; None behind the last."""
+        parts = self.parcels.handed(call.session, voucher).parts
+        return parts[index] if 0 <= index < len(parts) else None
+
+    @operation(since=PARCELS_SINCE)
+    def arrived(self, call: Caller, voucher: bytes) -> None:
+        """The caller has all its parts."""
+        self.parcels.handed(call.session, voucher)
+        if self.deliveries.mode != KEEP:
+            self.parcels.drop(voucher)
+        self.acknowledged(call.session, _lane_of(voucher))
+
+    @operation(since=PARCELS_SINCE)
+    def give_up(self, call: Caller, voucher: bytes) -> None:
+        """The caller does not put it after all, or does not fetch it."""
+        parcel = self.parcels.of(voucher)
+        if parcel is not None and parcel.keeper == call.session:
+            if not parcel.is_put:
+                self.parcels.drop(voucher)
+            self.undo("get", call.session, 0, voucher)
+
+    def _check_parts(self, item: bytes) -> None:
+        """A voucher comes in once, and behind its parts."""
+        if is_voucher(item) and self.host.limits.machine_version >= PARCELS_SINCE:
+            parcel = self.parcels.of(item)
+            if parcel is None or parcel.is_put:
+                raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
+
+    def _pass(self, item: bytes, keeper: int) -> None:
+        """If it is a voucher: that session has it from now on; 0: the queue."""
+        if (parcel := self.parcels.of(item)) is not None:
+            former, parcel.keeper, parcel.is_put = parcel.keeper, keeper, True
+            self._unstake_if_done(former)
+
     # --- in and out
 
     def check_priority(self, priority: Any) -> Any:
@@ -137,6 +197,7 @@ class SimpleQueue(Replicated):
 
     def _enter(self, priority: Any, item: bytes, putter: int) -> None:
         """An item comes in, straight into the first getter's hands if one waits."""
+        self._check_parts(item)
         entry = (priority, self.serial + 1, item, putter)
         waiter = self.getters.unpark()
         if waiter is not None:
@@ -145,6 +206,7 @@ class SimpleQueue(Replicated):
             try:
                 self.store.append(entry)
                 self.weigh(putter, len(item))
+                self._pass(item, 0)
             except TypeError:
                 kind = type(priority).__name__
                 raise Refused("type", f"this {kind} cannot be compared with the priorities in the queue") from None
@@ -166,6 +228,9 @@ class SimpleQueue(Replicated):
     def _hand(self, session: int, lane: int, thread: int, entry: Entry) -> None:
         if session not in self.deliveries:
             self.host.stake(session, self)
+        if self.parcels.of(entry[2]) is not None:
+            lane = _lane_of(entry[2])
+            self._pass(entry[2], session)
         self.deliveries.handed(session, lane, thread, entry)
         if self.deliveries.mode == KEEP:
             self.weigh(entry[3], len(entry[2]))
@@ -177,6 +242,7 @@ class SimpleQueue(Replicated):
     def _come_back(self, entries: list[Entry]) -> None:
         """Items that were handed out and are nobody's now: to those who wait, the rest to the head."""
         if self.discards:
+            self.parcels.drop(*(entry[2] for entry in entries))
             self._lessen(len(entries))
             return
         rest = iter(entries)
@@ -186,6 +252,7 @@ class SimpleQueue(Replicated):
                 self.store.put_back(back := [entry, *rest])
                 for _, _, item, putter in back:
                     self.weigh(putter, len(item))
+                    self._pass(item, 0)
                 return
             self._answer_getter(waiter, entry)
 
@@ -194,6 +261,7 @@ class SimpleQueue(Replicated):
         entry = self.store.take_out(priority, serial)
         if entry is not None:
             self.weigh(entry[3], -len(entry[2]))
+            self.parcels.drop(entry[2])
             self._let_in()  # first: joiners are not to see a moment without tasks
             self._lessen(1)
 
@@ -226,17 +294,20 @@ class SimpleQueue(Replicated):
         if operation == "offer":
             self._take_out(*answer)
             return
+        if is_voucher(answer) and self.host.limits.machine_version >= PARCELS_SINCE:
+            lane = _lane_of(answer)
         entries = self.deliveries.taken_back(session, lane)
         self._no_longer_kept(entries)
         self._unstake_if_done(session)
         self._come_back(entries)
+        self._unstake_if_done(session)  # where it had a large one
 
     def acknowledged(self, session: int, lane: int) -> None:
         self.deliveries.acknowledged(session, lane)
         self._unstake_if_done(session)
 
     def _unstake_if_done(self, session: int) -> None:
-        if session not in self.deliveries:
+        if session not in self.deliveries and not (self.parcels and self.parcels.kept_by(session)):
             self.host.unstake(session, self)
 
     def session_ended(self, session: int) -> None:
@@ -247,6 +318,7 @@ class SimpleQueue(Replicated):
         if self.deliveries.mode == KEEP:
             entries = entries[max(0, len(entries) - in_hands) :]
         self._come_back(entries)
+        self.parcels.drop(*self.parcels.kept_by(session))
         lost = min(lost, max(0, in_hands - len(entries)))
         if lost:
             self._lost(lost)
@@ -255,9 +327,12 @@ class SimpleQueue(Replicated):
         """A session has ended with `n` tasks taken and not done."""
 
     def holders(self) -> tuple[int, ...]:
-        return tuple(self.deliveries.takers)
+        keepers = [parcel.keeper for parcel in self.parcels.values() if parcel.keeper]
+        return tuple(dict.fromkeys((*self.deliveries.takers, *keepers)))
 
     def is_initial(self) -> bool:
+        if self.parcels:
+            return False
         return not len(self.store) and not self.deliveries.takers and not self.unfinished and not self.is_shutdown
 
     def sight(self) -> dict[str, Any]:
@@ -271,10 +346,14 @@ class SimpleQueue(Replicated):
 
     def dump_rows(self) -> Iterable[Any]:
         stored, handed = self.store.dump_rows(), self.deliveries.dump_rows()
-        return chain(((_STORE, row) for row in stored), ((_DELIVERY, row) for row in handed))
+        parts = [(_PART, row) for row in self.parcels.dump_rows()]
+        return chain(((_STORE, row) for row in stored), ((_DELIVERY, row) for row in handed), parts)
 
     def load_row(self, row: Any) -> None:
         which, value = row
+        if which == _PART:
+            self.parcels.load_row(value)
+            return
         (self.store if which == _STORE else self.deliveries).load_row(value)
         if which == _STORE:
             self.weigh(0, len((value[0] if len(value) == 2 else value)[2]))
@@ -310,7 +389,8 @@ class Queue(SimpleQueue):
         if self.unfinished <= 0:
             raise Refused("value", "task_done() called too many times")
         if owner in self.deliveries:
-            self._no_longer_kept(self.deliveries.done(owner, thread))
+            self._no_longer_kept(kept := self.deliveries.done(owner, thread))
+            self.parcels.drop(*(entry[2] for entry in kept))
             self._unstake_if_done(owner)
         self._lessen(1)
 
@@ -327,6 +407,7 @@ class Queue(SimpleQueue):
             self.discards = True
             n = len(self.store)
             self.store = self.store_class()
+            self.parcels.drop(*self.parcels.kept_by(0))
             self._lessen(n)
         for queue in (self.getters, self.putters):
             for waiter in queue.unpark_all():
@@ -336,6 +417,8 @@ class Queue(SimpleQueue):
                 self.weigh(putter, -size)
             for _, _, item, putter in self.deliveries.kept():
                 self.weigh(putter, len(item))
+            for parcel in self.parcels.values():
+                self.weigh(parcel.putter, sum(map(len, parcel.parts)))
 
     @operation
     def set_maxsize(self, call: Caller, n: int) -> None:

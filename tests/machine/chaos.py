@@ -209,6 +209,7 @@ def _size(queue: SimpleQueue) -> int:
     items = [(row[0] if len(row) == 2 else row)[2] for row in rows]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for _, _, item, _ in queue.deliveries.kept()]
+    items += [part for parcel in queue.parcels.values() for part in parcel.parts]
     return sum(map(len, items))
 
 

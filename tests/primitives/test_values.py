@@ -125,8 +125,8 @@ def test_a_member_of_an_enum_is_that_member_whatever_its_value_is(item):
 
 
 def test_the_limit_is_named(monkeypatch):
-    monkeypatch.setattr(values, "ITEM_BYTES_MAX", 10)
-    with pytest.raises(LimitExceeded, match="ITEM_BYTES_MAX"):
+    monkeypatch.setattr(values, "LARGE_ITEM_BYTES_MAX", 10)
+    with pytest.raises(LimitExceeded, match="LARGE_ITEM_BYTES_MAX"):
         encode_item(b"12345678901")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.system.programs import Programs, home_of_a_user, without_a_group
+from tests.system.programs import Group, Programs, home_of_a_user, without_a_group
 
 SMALL = "from dthreading.wire import limits; limits.SESSIONS_MAX = 1; from replicas.cli import main; main()"
 
@@ -33,3 +33,71 @@ def test_one_session_too_many_is_told_and_gets_in_when_there_is_room(tmp_path: P
         while (said := second.hears()) == "refused":  # the end of the first may not be in the log yet
             second.tell()
         assert said == "True"
+
+
+LARGE = """
+    import random
+    image = random.Random(1).randbytes(9_000_000)
+"""
+
+
+def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
+    """And outlives its putter, in a queue that was shared with the item in it, too."""
+    putter = """
+    import copy
+    def private():
+        line = queue.SimpleQueue()
+        line.put(image)
+        say(copy.copy(line).get() == image)
+    private()
+    line = queue.Queue(name="images")
+    for item in ("before", {"image": image}, "after"):
+        line.put(item)
+    """
+    start(LARGE + putter, DTHREADING_NAMING="auto").ends(says=("True",))
+    getter = """
+    line = queue.Queue(name="images")
+    say(line.get(), line.get() == {"image": image}, line.get())
+    """
+    start(LARGE + getter).ends(says=("before True after",))
+
+
+def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> None:
+    """Neither by a put that finds no room, nor by a get that is interrupted behind the last part."""
+    program = """
+    from dthreading.primitives import parcels
+    line = queue.Queue(1, name="images")
+    line.put(image)
+    try:
+        line.put_nowait(image)
+    except queue.Full:
+        say("full")
+    has_arrived, parcels.has_arrived = parcels.has_arrived, lambda *_: signal.raise_signal(signal.SIGINT)
+    try:
+        line.get()
+    except KeyboardInterrupt:
+        parcels.has_arrived = has_arrived
+    say(line.get_nowait() == image)
+    line.task_done()
+    say(line.unfinished_tasks)
+    told()
+    """
+    start(LARGE + program).hears("full", "True", "0")
+    assert not group.row("images")["holders"]
+
+
+def test_tasks_pass_large_items_and_may_be_cancelled_half_way(start: Programs) -> None:
+    program = """
+    import dthreading.asyncio as asyncio
+    async def main():
+        line = asyncio.Queue(name="images")
+        await line.put(image)
+        line.put_nowait(image)
+        getter = asyncio.create_task(line.get())
+        while line.qsize() == 2:
+            await asyncio.sleep(0)
+        getter.cancel()
+        say(line.get_nowait() == image, await line.get() == image, line.qsize())
+    asyncio.run(main())
+    """
+    start(LARGE + program).ends(says=("True True 0",))

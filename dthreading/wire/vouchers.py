@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What stands in a queue for a large item. Its first byte is that of no other item (see `values`)."""
+
+from typing import Final
+
+__all__ = ["RANDOM_BYTES", "is_voucher", "voucher_of"]
+
+RANDOM_BYTES: Final = 16
+
+_MARK: Final = b"large item "
+
+
+def voucher_of(fresh: bytes) -> bytes:
+    """A new one, of so many random bytes."""
+    return _MARK + fresh
+
+
+def is_voucher(item: bytes) -> bool:
+    """Whether that item is one."""
+    return len(item) == len(_MARK) + RANDOM_BYTES and item.startswith(_MARK)
