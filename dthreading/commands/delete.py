@@ -38,13 +38,14 @@ def _run(arguments: argparse.Namespace) -> int:
     answer, known = found
     if not arguments.force and (use := _use(known)):
         return refuse(f"{described(known)} is in use ({use}); --force deletes it all the same")
-    is_foreign = known.get("project", known["namespace"]).partition(": ")[0] != own.partition(": ")[0]
+    place = known.get("project", known["namespace"])
+    is_foreign = own and place.partition(": ")[0] != own.partition(": ")[0]  # an operator has no place of his own
     if is_foreign and arguments.namespace is None and not _agrees(known):
-        where = shlex.quote(known.get("project", known["namespace"]))
+        where = shlex.quote(place)
         return refuse(f"{described(known)} belongs elsewhere, and is left alone; --namespace {where} deletes it")
-    place, gone = (known["namespace"], known["name"]), f"{described(known)} has gone by itself"
+    whole_name, gone = (known["namespace"], known["name"]), f"{described(known)} has gone by itself"
     by = (signature(),) if arguments.force and "forced" in answer else ()  # replicas of 0.1.0 take none
-    if code := have_done(settings, answer["asked"], "deleted", "delete", *place, *by, undone=gone):
+    if code := have_done(settings, answer["asked"], "deleted", "delete", *whole_name, *by, undone=gone):
         return code
     if arguments.json:
         print_json({"deleted": known})
