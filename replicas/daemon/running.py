@@ -253,6 +253,7 @@ class _Service:
             seeds=admission.seeds,
             wall=lambda: time.time_ns() // 1_000_000,
             upgrades=True,
+            on_demand=self._options.embedded,  # another of its user's environments may start it next, with older code
         )
         core.lives_in(home(), contained)
         durable = self._storage.recovered.durable

@@ -17,6 +17,7 @@ from dthreading.wire.limits import ARGUMENTS_MAX
 from replicas.objects import OPERATION_NAMES, READ_NAMES
 from replicas.paxos.alone import FEW
 from replicas.replica.hosting import Pending
+from replicas.replica.upgrading import needs_the_newest
 
 if TYPE_CHECKING:
     from dthreading.wire.messages import Call, ToClient
@@ -40,7 +41,7 @@ def called(core: Replica, connection: int, call: Call, body: bytes) -> Said | No
         return None
     if call.operation not in _CHANGES or len(call.arguments) > ARGUMENTS_MAX or body in hosting._pending:
         return None
-    if core._leadership is None:
+    if core._leadership is None or (core._on_demand and needs_the_newest(call)):
         return None
     if core._leadership.sparing.spared and core._leadership.sparing.in_the_way_of(call):
         return None

@@ -9,20 +9,35 @@ from dataclasses import replace
 from typing import Final
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
+from dthreading.wire.messages import Attach, Call, Query, ToReplica
 from replicas.machine import commands
 from replicas.machine.core import Machine
+from replicas.objects.custom import Custom
 from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.core import Paxos
 from replicas.replica.messages import Ask
 from replicas.replica.output import ReplicaOutput
 
-__all__ = ["KNOWS", "Upgrading"]
+__all__ = ["KNOWS", "Upgrading", "needs_the_newest"]
 
 KNOWS: Final = "objects.knows"
 """What a follower tells its leader. It has the form of a question, since leaders of all versions bear those."""
 
 SAY_MS: Final = 250
 """How often."""
+
+_NEWER: Final = frozenset({"call", "look", "offer", "meet"})
+"""Operations that a group of an older version does not serve."""
+
+
+def needs_the_newest(message: ToReplica) -> bool:
+    """Whether a client asks for what older machine versions do not have."""
+    match message:
+        case Call(operation=operation):
+            return operation in _NEWER
+        case Attach(kind=kind):
+            return kind == Custom.kind
+    return isinstance(message, Query) and message.question == "objects.add"
 
 
 class Upgrading:

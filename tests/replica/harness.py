@@ -22,7 +22,9 @@ TTL_MS = 10_000
 class Group:
     """`size` replicas of which `lead(n)` makes one the leader."""
 
-    def __init__(self, size: int = 3, timing: Timing | None = None, *, version: int = 0) -> None:
+    def __init__(
+        self, size: int = 3, timing: Timing | None = None, *, version: int = 0, on_demand: bool = False
+    ) -> None:
         """`version`: the machine version that it begins with; it goes on to the newest by itself."""
         members = tuple(Member(i, f"r{i}", b"%d" % i) for i in range(1, size + 1))
         configuration = Configuration(
@@ -45,6 +47,7 @@ class Group:
                 now_ms=self.now_ms,
                 life=0,
                 upgrades=version > 0,
+                on_demand=on_demand,
             )
             for member in members
         }

@@ -83,6 +83,19 @@ def test_a_group_goes_on_to_the_newest_version_when_all_have_said_that_they_know
     assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {MACHINE_VERSION}
 
 
+@pytest.mark.parametrize("operation", ["meet", "wait"])
+def test_a_group_that_waits_for_the_demand_goes_on_ahead_of_the_first_call_that_needs_it(operation: str) -> None:
+    group = Group(1, version=1, on_demand=True)
+    leader = group.leader()
+    session = group.open(leader, 1)
+    group.attach(leader, 1, session, "Barrier", 1)
+    group.pass_ms(1_000)
+    arguments = (7,) if operation == "meet" else (False, 7)
+    group.say(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
+    assert [reply.status for reply in group.replies(1)] == [wire.Status.OK]
+    assert group.replicas[leader].machine.limits.machine_version == (MACHINE_VERSION if operation == "meet" else 1)
+
+
 def test_all_take_the_leaders_state_before_they_leave_version_2() -> None:
     """What they have made of its log depends on where their snapshots end."""
     group = Group(version=CLASSES_SINCE)

@@ -95,6 +95,6 @@ def beginning(options: Options, storage: Storage | MemoryStorage, now_ms: int) -
         incarnation=storage.identity.incarnation,
         formation=known,
         cluster=f"{random.SystemRandom().getrandbits(64):016x}",
-        settings=Limits(machine_version=MACHINE_VERSION).to_settings(),
+        settings=b"" if options.embedded else Limits(machine_version=MACHINE_VERSION).to_settings(),
         now_ms=now_ms,
     )
