@@ -127,7 +127,7 @@ def test_their_home_is_the_package(name):
 
 LIGHT = {
     "__future__", "fcntl", "select", "dthreading", "dthreading.connection", "dthreading.connection.system",
-    "dthreading.errors", "dthreading.wire", "dthreading.wire.beginning",
+    "dthreading.errors", "dthreading.wire", "dthreading.wire.beginning", "dthreading.wire.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 
