@@ -40,6 +40,7 @@ IMPURE_CALLS = frozenset({"hash", "id", "open", "input", "print", "eval", "exec"
 HARMLESS = {
     "dthreading.errors": frozenset({"queue", "threading"}),
     # Dates and UUIDs are data.
+    "dthreading.wire.classes.anatomy": frozenset({"datetime", "uuid"}),
     "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
 }
 

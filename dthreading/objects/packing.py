@@ -34,6 +34,7 @@ from dthreading.objects.source import (
     is_changed,
     rebound_in,
     registered_with,
+    set_up_of,
     text_of,
 )
 from dthreading.primitives.proxy import Proxy
@@ -110,7 +111,10 @@ class _Packer:
         self._closed: set[tuple[str, str]] = set()
         """Those that only a function around the text knows."""
         self._kept: list[object] = []
-        self._computed: list[tuple[type, ast.ClassDef]] = []
+        self._computed: list[tuple[type, ast.ClassDef, str]] = []
+        self._set_up: list[Part] = []
+        self._places: list[tuple[str, int]] = []
+        """File and line of what was taken; the first is the replicated class's."""
         self.needs_packages = False
 
     def take(self, thing: Any) -> str:
@@ -120,6 +124,7 @@ class _Packer:
             return ".".join(known)
         written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have made another one of it
         statement, file = text_of(written)
+        self._places.append((file, statement.lineno))
         sample = written if isinstance(written, FunctionType) else next(functions_of(thing), None)
         names = sample.__globals__ if sample is not None else vars(import_module(thing.__module__))
         closed = closed_over(written)
@@ -135,14 +140,14 @@ class _Packer:
                 self._take_statement(None, registered, where)
         return f"{module}.{name}"
 
-    def _take_statement(self, thing: Any, statement: Any, where: _Where) -> None:
+    def _take_statement(self, thing: Any, statement: Any, where: _Where, *, sets_up: bool = False) -> None:
         for found in annotated(statement, where.names):
             self._take_data(found, where)
         is_typed = isinstance(thing, type) and _is_typed(thing, where.names)
         if isinstance(thing, type):
             if isinstance(statement, ast.ClassDef) and not is_typed:
                 check_attributes(thing, statement, where.file)
-                self._computed.append((thing, statement))
+                self._computed.append((thing, statement, where.file))
             self._note_classes(thing, where.module, thing.__name__)
         check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
         typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
@@ -154,13 +159,20 @@ class _Packer:
         for node in ast.walk(stripped):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 self._imports(getattr(node, "module", None) or node.names[0].name)
-        self.parts.append(Part(where.module, plain(stripped)))
+        part = Part(where.module, plain(stripped))
+        if sets_up:  # once, and in the order of its file, though the class may call it too
+            self._set_up.append(part)
+            self.parts = [one for one in self.parts if one != part]
+        if part not in self._set_up or part not in self.parts:
+            self.parts.append(part)
 
     def constants(self) -> Iterator[tuple[str, bytes]]:
         """Attributes of classes that another run of their text might give otherwise, or not at all."""
         data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
-        for cls, statement in self._computed:
+        for cls, statement, file in self._computed:
             fixed = {one for inner in statement.body if not _calls(inner) for one in _made_by(inner)}
+            later = [node for one in set_up_of(cls.__name__, file) for node in ast.walk(one)]
+            fixed -= {one.attr for one in later if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)}
             for name, value in vars(cls).items() if type(cls) in {type, ABCMeta} else ():
                 if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
                     with contextlib.suppress(NotPlain):
@@ -267,7 +279,9 @@ class _Packer:
             self._bound[where.module, name] = value
             if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), where.names):
                 self._take_data(type(value), where)
-            self._take_statement(None, statement, where._replace(own=name, closed=frozenset()))
+            where = where._replace(own=name, closed=frozenset())
+            self._take_statement(None, statement, where)
+            self._take_set_up(value, statement, where)
             return True
         home = module.__name__
         if is_own(module, where.names):
@@ -278,6 +292,17 @@ class _Packer:
             self._imports(home)
         self._add(where, name, value, ast.ImportFrom(home, [ast.alias(original, name)], 0))
         return True
+
+    def _take_set_up(self, value: Any, made: ast.stmt, where: _Where) -> None:
+        """What its module has done to it since, until the class was defined. How to log is the host's matter."""
+        file, line = self._places[0]
+        home = type(value).__module__
+        is_users = home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names)
+        for statement in set_up_of(where.own, where.file) if home != "logging" else ():
+            if statement.lineno < made.lineno or (where.file == file and statement.lineno > line):
+                continue
+            if is_users or not isinstance(statement, ast.FunctionDef):  # a web application's routes stay here
+                self._take_statement(None, statement, where, sets_up=True)
 
     def _take_mark(self, mark: object, use: _Use, where: _Where) -> None:
         """`MISSING = object()`."""

@@ -19,7 +19,16 @@ from typing import Any, Final, TypeAlias
 
 from dthreading.wire.classes.trees import Refusal
 
-__all__ = ["binding_of", "closed_over", "functions_of", "is_changed", "rebound_in", "registered_with", "text_of"]
+__all__ = [
+    "binding_of",
+    "closed_over",
+    "functions_of",
+    "is_changed",
+    "rebound_in",
+    "registered_with",
+    "set_up_of",
+    "text_of",
+]
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
@@ -119,6 +128,28 @@ def registered_with(name: str, file: str) -> list[ast.stmt]:
         for statement in _at_the_top(ast.parse("".join(_lines(file))).body)
         if any(ast.unparse(one).startswith(f"{name}.register") for one in getattr(statement, "decorator_list", ()))
     ]
+
+
+def set_up_of(name: str, file: str) -> list[ast.stmt]:
+    """The statements at the top of that file that go on making what has this name: `name.add(1)`, `name.tax = 7`, and
+    functions under `@name.route`. They are the caller's own.
+    """
+    body = ast.parse("".join(_lines(file))).body
+    return [statement for statement in body if _sets_up(statement, name)]
+
+
+def _sets_up(statement: ast.stmt, name: str) -> bool:
+    match statement:
+        case ast.For(body=body, orelse=rest) | ast.If(body=body, orelse=rest):
+            return "__name__" not in ast.unparse(statement) and any(_sets_up(one, name) for one in body + rest)
+        case (
+            ast.Expr(value=ast.Call(func=first))
+            | ast.Assign(targets=[first])
+            | ast.AugAssign(target=first)
+            | ast.FunctionDef(decorator_list=[first, *_])
+        ):
+            return ast.unparse(first).startswith((f"{name}.", f"{name}["))
+    return False
 
 
 def _at_the_top(body: list[ast.stmt]) -> Iterator[ast.stmt]:

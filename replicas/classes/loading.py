@@ -10,18 +10,20 @@ import builtins
 import contextlib
 import os
 import sys
+from abc import ABCMeta
 from collections import deque
 from collections.abc import Iterator
 from enum import Enum
+from functools import cache
 from importlib.machinery import SourceFileLoader
-from types import CodeType, FunctionType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from dthreading.wire.classes import trees
+from dthreading.wire.classes.anatomy import is_immutable
 from dthreading.wire.classes.data import Data, is_record
 from dthreading.wire.classes.program import READY, Program
-from replicas.classes.library import Clock, constant_copy, stable_hash, stand_ins
-from replicas.classes.tables import is_immutable
+from replicas.classes.library import Clock, Count, Cycle, constant_copy, stable_hash, stand_ins
 
 __all__ = ["Loaded"]
 
@@ -32,17 +34,18 @@ _PURE: Final = frozenset({
 """Modules that know neither time nor chance."""
 
 _CONSTANT: Final = frozenset({list, dict, set})
-_CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace)
+_CACHED: Final = type(cache(len))
+_CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace, Count, Cycle)
 
 
 class _Constant:
     """Stands in a class in the place of a list, dict or set with a name in capitals."""
 
     def __init__(self, value: Any) -> None:
-        self._value = value
+        self.value = value
 
     def __get__(self, owner: object, cls: type | None = None) -> Any:
-        return constant_copy(self._value)
+        return constant_copy(self.value)
 
 
 class Loaded:
@@ -86,6 +89,8 @@ class Loaded:
         self.names = {id(one): name for name, one in reversed(self.things.items())}
         self.outside = dict(self._outside())
         """What could change and is on no `self`, by where it is."""
+        self.constants = {name: one for name, one in self.outside.items() if self._is_unique(one)}
+        """Those of them that no copy is equal to, `IDLE = State()` say: `self` keeps them by name, as of an enum."""
 
     # --- running its text
 
@@ -135,7 +140,7 @@ class Loaded:
                 if owner == module or value.__qualname__.endswith(f".{name}"):
                     self.things[path] = value
                     self._note(module, vars(value), path)
-            elif isinstance(function := getattr(value, "__func__", value), FunctionType):
+            elif isinstance(function := getattr(value, "__func__", value), FunctionType | _CACHED):
                 self.things[path] = function
 
     def _records(self) -> Iterator[tuple[str, type]]:
@@ -150,6 +155,8 @@ class Loaded:
             owner, _, name = path.rpartition(".")
             setattr(self.classes[owner], name, self.data.loads(value))
         for cls in self.classes.values():
+            if type(cls) in {type, ABCMeta} and not hasattr(cls, "__class_getitem__"):  # its `Generic[T]` has not come
+                cls.__class_getitem__ = classmethod(lambda cls, _: cls)  # type: ignore[attr-defined]
             for name, value in [*vars(cls).items()]:
                 if type(value) in _CONSTANT and name.isupper():
                     setattr(cls, name, _Constant(value))
@@ -159,19 +166,41 @@ class Loaded:
         owners += [(name, vars(cls)) for name, cls in self.classes.items() if not issubclass(cls, Enum | tuple)]  # type: ignore[misc]
         for owner, names in owners:
             for name, value in names.items():
-                is_copied = type(value) in _CONSTANT and name.isupper()
-                is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names  # else a library's own matter
-                if is_ours and not (is_copied or is_immutable(value) or name.startswith("__")):
-                    yield f"{owner}.{name}", value
+                if not name.startswith("__"):
+                    held = value.value if type(value) is _Constant else value
+                    yield from self._changeable(f"{owner}.{name}", held, is_copied=name.isupper())
+            for name, field in names.get("__dataclass_fields__", {}).items():
+                yield from self._changeable(f"the default of {owner}.{name}", field.default_factory)
         for name, function in self.things.items():
             if isinstance(function, FunctionType) and function.__globals__.get("__builtins__") is self._builtins:
                 for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
-                    if type(value) in _CONSTANT:
+                    if type(value) in {*_CONSTANT, Count, Cycle}:
                         yield f"a default of {name}()", value
+                if any(
+                    not (callable(one) or own.startswith("_") or own == "reads") for own, one in vars(function).items()
+                ):
+                    yield f"an attribute of {name}()", vars(function)
                 for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
                     with contextlib.suppress(ValueError):  # it is empty
                         if not callable(cell.cell_contents):
                             yield f"the variable {variable} around {name}()", cell
+
+    def _changeable(self, path: str, value: Any, *, is_copied: bool = False) -> Iterator[tuple[str, Any]]:
+        """That value, unless it is a library's own matter; of a constant the instances in it, which no copy copies."""
+        if type(value) is tuple or (is_copied and type(value) in _CONSTANT):
+            items = value.items() if type(value) is dict else () if type(value) is set else enumerate(value)
+            for at, (key, one) in enumerate(items):
+                inner = f"{path}[{key!r}]" if isinstance(key, str | int | Enum) else f"{path}[{at}]"
+                yield from self._changeable(inner, one, is_copied=is_copied and type(value) is not tuple)
+            return
+        value = value.__self__ if type(value) is MethodType else value  # `next_id = count().__next__`
+        is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names or type(value).__module__ == "queue"
+        if is_ours and not is_immutable(value):
+            yield path, value
+
+    def _is_unique(self, value: Any) -> bool:
+        kind: Any = type(value)
+        return kind.__module__ in self.modules and kind.__eq__ is object.__eq__
 
     def place_of(self, error: BaseException) -> tuple[str, int]:
         """The module and line of its own text where that was raised, or passed last."""

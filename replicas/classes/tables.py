@@ -13,36 +13,14 @@ import gc
 import sys
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, ItemsView, Iterator, ValuesView
-from datetime import date, datetime, time, timedelta, timezone
-from decimal import Decimal
-from enum import Enum
-from fractions import Fraction
-from types import BuiltinFunctionType, FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, Final, NamedTuple
-from uuid import UUID
 
-__all__ = ["ATOMS", "TABLES", "Book", "Table", "is_immutable"]
+from dthreading.wire.classes.anatomy import ATOMS, is_immutable
 
-ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
-_VALUES: Final = ATOMS | {date, datetime, time, timedelta, timezone, Decimal, Fraction, UUID, range, ModuleType}
+__all__ = ["TABLES", "Book", "Table"]
+
 _NOTHING: Final[Any] = object()
-
-
-def is_immutable(value: Any) -> bool:
-    """Whether nobody could tell it from a copy."""
-    kind = type(value)
-    if kind in _VALUES or isinstance(value, type | Enum):
-        return True
-    if isinstance(value, tuple | frozenset):
-        return not getattr(value, "__dict__", None) and all(map(is_immutable, value))
-    if kind is FunctionType or kind is BuiltinFunctionType:
-        return not getattr(value, "__closure__", None) and is_immutable(getattr(value, "__self__", None))
-    how = getattr(kind, "__dataclass_params__", None)
-    return (
-        how is not None
-        and how.frozen
-        and all(is_immutable(getattr(value, one, 0)) for one in kind.__dataclass_fields__)
-    )
 
 
 class _Row(NamedTuple):

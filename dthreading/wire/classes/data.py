@@ -17,7 +17,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
-from types import MemberDescriptorType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
@@ -25,13 +25,13 @@ import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.classes import pickled
+from dthreading.wire.classes.anatomy import filled, state_of
 from dthreading.wire.codec import packing
 from dthreading.wire.limits import INT_BYTES_MAX
 from dthreading.wire.survey import SHORT_BYTES, is_suspect, survey
 
 __all__ = [
     "BEGINNING_BYTES_MAX", "MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of",
-    "state_of",
 ]  # fmt: skip
 
 MARK_MEMBER: Final = "it"
@@ -317,10 +317,8 @@ class Data:
             return tuple.__new__(cls, parts)
         base: Any = made_of(cls)
         made: Any = object.__new__(cls) if base is None else base.__new__(cls, parts[1])
-        if base is not None and base.__hash__ is None:
-            base.__init__(made, parts[1])
-        for attribute, value in parts[0].items():
-            object.__setattr__(made, attribute, value)
+        items = parts[1] if base is not None and base.__hash__ is None else ()
+        filled(made, (parts[0], items.items() if isinstance(items, dict) else items))
         return made
 
 
@@ -358,18 +356,6 @@ def _big(value: object) -> msgpack.ExtType:
 
 
 _pack_flat: Final = packing(_big)
-
-
-def state_of(value: Any) -> dict[str, Any]:
-    """The attributes of an instance, wherever its class keeps them."""
-    held = {**getattr(value, "__dict__", {})}
-    for cls in type(value).__mro__:
-        slots = vars(cls).get("__slots__", ())
-        for slot in (slots,) if isinstance(slots, str) else slots:
-            name = slot if slot in vars(cls) else f"_{cls.__name__.lstrip('_')}{slot}"
-            if isinstance(vars(cls).get(name), MemberDescriptorType) and hasattr(value, name):
-                held[name] = getattr(value, name)
-    return held
 
 
 def is_record(cls: Any) -> bool:

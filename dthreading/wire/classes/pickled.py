@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from dthreading.wire.classes.anatomy import begun, filled, is_misread, taken_apart
 from dthreading.wire.raised import reduced
 
 __all__ = ["PROTOCOL", "Pickler", "known", "loads"]
@@ -35,6 +36,8 @@ class Pickler(pickle.Pickler):
     def __init__(self, names: Mapping[int, str]) -> None:
         self.buffer = io.BytesIO()
         self.names = names
+        self.kinds: dict[type, bool] = {}
+        """The classes whose instances it has met, and whether it takes those apart itself."""
         super().__init__(self.buffer, PROTOCOL)
 
     def dumps(self, value: Any) -> bytes:
@@ -62,7 +65,14 @@ class Pickler(pickle.Pickler):
         """The same for all else. Of a function that makes defaults the other side knows nothing."""
         if isinstance(value, defaultdict) and not isinstance(value.default_factory, type):
             return defaultdict, (), None, None, iter(value.items())
-        return NotImplemented
+        return self.instance(value)
+
+    def instance(self, value: Any) -> Any:
+        """The same for what may be of a user's class."""
+        kind = type(value)
+        if kind not in self.kinds:
+            self.kinds[kind] = is_misread(kind, self.names)
+        return (begun, *taken_apart(value), None, None, filled) if self.kinds[kind] else NotImplemented
 
 
 class Unpickler(pickle.Unpickler):
