@@ -109,11 +109,12 @@ class Route:
         Args:
             server: the one that was dialed.
             by_group: the group says so, and its other replicas will say the same. If not, a stranger has the address,
-                and the replicas that could not be reached may be back in a moment.
+                and the replicas that could not be reached may be back in a moment, if they make a quorum.
 
         """
         self._refusing.add(server)
-        return self._refusing.issuperset(self._servers) or (by_group and self._tried >= len(self._servers))
+        count, refusing = len(self._servers), len(self._refusing.intersection(self._servers))
+        return refusing == count or (self._tried >= count and (by_group or 2 * refusing > count))
 
     def was_away(self, server: str) -> bool:
         """Whether there was a time since the last connection when nobody served there, and nobody refused us."""
