@@ -48,7 +48,7 @@ LARGE_ITEM_BYTES_MAX: Final = 256 * 1024 * 1024
 """The largest one that travels in parts. Every replica keeps it in memory, and writes it to its log and snapshots."""
 
 PART_BYTES: Final = 512 * 1024
-"""One such part: so much keeps the calls of others waiting for a millisecond or two."""
+"""One such part. The calls of others wait for one part, and not for the whole item."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
 """Concurrent calls of one session, so concurrent blocked threads of one process. A lane costs about 200 bytes on each

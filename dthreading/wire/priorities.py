@@ -36,6 +36,9 @@ _DENSE: Final = 2**53
 _HUGE: Final = 2 ** (8 * INT_BYTES_MAX - 1)
 """No int of a call is as large."""
 
+_TEXT_MAX: Final = 1024 * 1024
+"""So much of a string or of bytes is compared: of `(3, image)` the priority has to fit one call."""
+
 
 def priority_of(item: object) -> Priority:
     """What replicas order `item` by: all of it, up to the first part that has no order.
@@ -78,6 +81,8 @@ def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
     said = _said(item)
     if said is None or depth < _depth(said):
         return None, False
+    if isinstance(said, str | bytes) and len(said) > _TEXT_MAX:
+        return said[:_TEXT_MAX], False
     if not isinstance(said, list):
         return said, True
     done: list[Priority] = []

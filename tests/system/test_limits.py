@@ -50,11 +50,15 @@ def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
         line.put(image)
         say(copy.copy(line).get() == image)
     private()
+    ordered = queue.PriorityQueue(name="ordered")
+    for level in (2, 1):
+        ordered.put((level, image * 2))
+    say(ordered.get() == (1, image * 2))
     line = queue.Queue(name="images")
     for item in ("before", {"image": image}, "after"):
         line.put(item)
     """
-    start(LARGE + putter, DTHREADING_NAMING="auto").ends(says=("True",))
+    start(LARGE + putter, DTHREADING_NAMING="auto").ends(says=("True", "True"))
     getter = """
     line = queue.Queue(name="images")
     say(line.get(), line.get() == {"image": image}, line.get())

@@ -58,17 +58,13 @@ def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Prog
     return start(lines, options=("-c", enter), DTHREADING_LEASE=NEVER)
 
 
-def _until_no_replica(start: Programs) -> None:
-    until(lambda: not processes_with("--embedded", start.environment["HOME"]))
-
-
 @pytest.mark.parametrize("booted_anew", [False, True])
 def test_the_next_container_gets_in_at_once(alone: Programs, booted_anew: bool) -> None:
     """The embedded group has ended with the last one."""
     first = contained(alone, TRY + "    told()\n")
     first.hears("True")
     first.kill()
-    _until_no_replica(alone)
+    until(lambda: not processes_with("--embedded", alone.environment["HOME"]))
     contained(alone, TRY, booted_anew=booted_anew).ends(says=("True",))
 
 
@@ -77,6 +73,7 @@ def test_a_holder_that_lives_keeps_its_lock_from_a_new_replica(alone: Programs, 
     """Though it cannot speak for itself: its main thread waits in C, and lets no other run."""
     first = contained(alone, TRY.replace("only one", "another") + "    told()\n")
     first.hears("True")
+    replicas = set(processes_with("--embedded", alone.environment["HOME"]))
     stands = "    import ctypes\n    say('stands')\n    ctypes.PyDLL(None).getchar()\n"
     if holder_is == "in a container":
         holder = contained(alone, TRY + stands)
@@ -84,7 +81,7 @@ def test_a_holder_that_lives_keeps_its_lock_from_a_new_replica(alone: Programs, 
         holder = alone(TRY + "    os.closerange(3, 1024)\n" + stands)
     holder.hears("True", "stands")
     first.kill()
-    _until_no_replica(alone)
+    until(lambda: replicas.isdisjoint(processes_with("--embedded", alone.environment["HOME"])))
     alone(TRY).ends(says=("False",))
 
 
