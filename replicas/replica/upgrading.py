@@ -26,7 +26,7 @@ KNOWS: Final = "objects.knows"
 SAY_MS: Final = 250
 """How often."""
 
-_NEWER: Final = frozenset({"call", "look", "offer", "meet"})
+_NEWER: Final = frozenset({"call", "look", "offer", "meet", "add_part"})
 """Operations that a group of an older version does not serve."""
 
 

@@ -105,3 +105,10 @@ def test_tasks_pass_large_items_and_may_be_cancelled_half_way(start: Programs) -
     asyncio.run(main())
     """
     start(LARGE + program).ends(says=("True True 0",))
+
+
+def test_the_embedded_group_takes_a_large_item(tmp_path: Path) -> None:
+    """It goes on to the machine version for that when the first part comes."""
+    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+        program = "    line = queue.Queue(name='images')\n    line.put(image)\n    say(line.get() == image)\n"
+        start(LARGE + program).ends(says=("True",))
