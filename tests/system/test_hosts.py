@@ -116,7 +116,7 @@ def test_others_go_on_beside_a_slow_method_and_why_names_it(
     group.until(gate.exists)
     assert asked(beside, "other.add()") == "3"
     group.until(lambda: "Wild.holds()" in str(group.cluster.leader().ask("locks")))
-    shown = run(group, "dthreading.commands", "why", "wild").stdout
+    shown = run(group, "dthreading.commands", "why", "wild", "--namespace", group.namespace).stdout
     gate.unlink()
     answer = program.hears()
     if not answer.startswith("LimitExceeded"):  # the command may take longer to start than a method may run
