@@ -9,6 +9,7 @@ import ast
 import builtins
 import contextlib
 import os
+import random
 import sys
 from abc import ABCMeta
 from collections import deque
@@ -195,6 +196,7 @@ class Loaded:
             return
         value = value.__self__ if type(value) is MethodType else value  # `next_id = count().__next__`
         is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names or type(value).__module__ == "queue"
+        is_ours |= type(value) is random.Random and value is not random.random.__self__  # type: ignore[attr-defined]
         if is_ours and not is_immutable(value):
             yield path, value
 
