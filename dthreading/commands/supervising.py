@@ -51,7 +51,7 @@ class Supervisor:
                 self._stand_guard(watched)
             finally:
                 os._exit(0)
-        os.close(watched)
+        self._watched = watched  # kept, so that a guard that has gone breaks no pipe
         for number in PASSED_ON:
             if signal.getsignal(number) is not signal.SIG_IGN:  # as by nohup, which is meant for the command, too
                 signal.signal(number, self._heard)
@@ -60,6 +60,7 @@ class Supervisor:
     def __exit__(self, *_: object) -> None:
         self._dismiss_guard()
         os.close(self._to_guard)
+        os.close(self._watched)
 
     def run(self, words: Sequence[str], environment: Mapping[str, str], may_go_on: Callable[[], bool]) -> int:
         """Runs the command to its end; its status as a shell gives it.
@@ -70,9 +71,13 @@ class Supervisor:
         """
         self._early = []
         # Descriptors that we were given are the command's; our own are closed at exec.
-        process = self._process = subprocess.Popen(words, env=environment, close_fds=False)  # noqa: S603 - as typed
-        with contextlib.suppress(BrokenPipeError):
-            os.write(self._to_guard, b"%d" % process.pid)
+        process = self._process = subprocess.Popen(  # noqa: S603 - as typed
+            words,
+            env=environment,
+            close_fds=False,
+            # It tells the guard itself, before it runs: we may be killed as soon as it does.
+            preexec_fn=lambda: os.write(self._to_guard, b"%d" % os.getpid()),  # noqa: PLW1509 - which takes no lock
+        )
         for number in self._early:
             process.send_signal(number)
         waiting = threading.Thread(target=process.wait, daemon=True)
