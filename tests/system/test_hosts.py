@@ -115,7 +115,8 @@ def test_others_go_on_beside_a_slow_method_and_why_names_it(
     program.tell(f"wild.holds({str(gate)!r})")
     group.until(gate.exists)
     assert asked(beside, "other.add()") == "3"
-    group.until(lambda: "Wild.holds()" in str(group.cluster.leader().ask("locks")))
+    leader = group.cluster.leader()
+    group.until(lambda: "Wild.holds()" in str(leader.ask("locks")) or "METHOD_S_MAX" in leader.log_text())
     shown = run(group, "dthreading.commands", "why", "wild", "--namespace", group.namespace).stdout
     gate.unlink()
     answer = program.hears()
