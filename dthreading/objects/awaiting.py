@@ -12,7 +12,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from typing import Any, NamedTuple
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, NamedTuple
 
 from dthreading.connection import loops
 from dthreading.connection.telling import logger
@@ -21,6 +23,9 @@ from dthreading.objects.shared import NO_CLASSES, Method, Shared
 from dthreading.session.calls import READ, Question
 
 __all__ = ["Awaited", "Caller"]
+
+_first_calls: Final = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int], asyncio.Lock]()
+"""By loop and proxy: where calls stand in line until the group has the class, so that none overtakes another."""
 
 
 class Caller:
@@ -32,20 +37,32 @@ class Caller:
     async def _shared_call(self, method: Method, values: list[Any]) -> Any:
         owner = self._owner
         arguments = owner._shared_arguments(method, values)
+        if not owner._proxy_settled:
+            owner._proxy_settle()
+        key = asyncio.get_running_loop(), id(owner)
+        if key in _first_calls or not owner._proxy_target.known:
+            async with _first_calls.setdefault(key, asyncio.Lock()):
+                if not owner._proxy_target.known:
+                    operation, nothing = owner._proxy_probe
+                    await self._ask_with_class(Method("", operation, READ), nothing)
+        result = owner._shared_result(await self._ask_with_class(method, arguments))
+        return Awaited(owner) if result is owner else result
+
+    async def _ask_with_class(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+        """Brings the class where the group lacks it, or says why it cannot."""
         try:
-            answer = await self._ask(method, arguments)
+            return await self._ask(method, arguments)
         except TypeError as mismatch:
             if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
                 raise
-            await asyncio.to_thread(owner._proxy_exist, READ, None)  # brings the class, or says why it cannot
-            answer = await self._ask(method, arguments)
-        result = owner._shared_result(answer)
-        return Awaited(owner) if result is owner else result
+        thread = ThreadPoolExecutor(1)  # all of the loop's own may be waiting for this very call
+        brought = thread.submit(self._owner._proxy_exist, READ, None)
+        thread.shutdown(wait=False)
+        await asyncio.wrap_future(brought)
+        return await self._ask(method, arguments)
 
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         owner = self._owner
-        if not owner._proxy_settled:
-            owner._proxy_settle()
         leash = owner._proxy_leash  # held to the end: another thread may turn the proxy while this call is on its way
         question = Question(leash.target, method.operation, arguments, method.manner)
         if method.manner is READ:

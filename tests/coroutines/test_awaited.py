@@ -3,6 +3,8 @@
 
 import asyncio
 import pickle
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -52,6 +54,22 @@ async def test_methods_and_properties_are_awaited():
     assert await pickle.loads(pickle.dumps(jobs)).take() == "second"
     with pytest.raises(ValueError, match="no job"):
         await jobs.put(None)
+
+
+async def test_calls_keep_their_order_while_the_class_is_brought():
+    """For which no thread of the loop's executor has to be free."""
+    jobs, puts, over = awaited(named("jobs", Jobs)), [], threading.Event()
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    loop.run_in_executor(None, over.wait)
+    try:
+        for number in range(50):
+            puts.append(asyncio.create_task(jobs.put(number)))
+            await asyncio.sleep(0)
+        await asyncio.gather(*puts)
+    finally:
+        over.set()
+    assert [await jobs.take() for _ in puts] == list(range(50))
 
 
 async def test_what_cannot_be_awaited_says_so():
