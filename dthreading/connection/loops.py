@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import weakref
 from collections import deque
@@ -273,27 +274,44 @@ if hasattr(os, "register_at_fork"):
 class Postponing:
     """Around an await that is too far on to be cancelled: the task goes on, and is cancelled at its next await. Unless
     that is taken back before, as at the end of an `asyncio.timeout` block.
+
+    `cancel()` of a task that awaits this one is only handed down. So where this one ends before another await, that one
+    has the result, and is cancelled at its own next await.
     """
 
-    __slots__ = ("_before", "_task")
+    __slots__ = ("_awaiting", "_before", "_task")
 
     def __init__(self) -> None:
         self._task = task = asyncio.current_task()
         self._before = 0 if task is None else task.cancelling()
+        self._awaiting = [(waiter, waiter.cancelling(), awaited) for waiter, awaited in _awaiting(task)]
 
     def postpone(self, cancelled: asyncio.CancelledError) -> None:
         """That was raised, and is not passed on."""
-        task = self._task
-        if task is None:
+        if self._task is None:
             raise cancelled
-        before = min(self._before, task.cancelling() - 1)  # it may have been asked for before the await
 
-        def again() -> None:
-            if not task.done() and task.cancelling() > before:
+        def again(task: asyncio.Task[Any], before: int, awaited: asyncio.Task[Any] | None = None) -> None:
+            if not task.done() and task.cancelling() > before and not (awaited and awaited.cancelled()):
                 task.uncancel()
                 task.cancel(*cancelled.args[:1])
 
-        task.get_loop().call_soon(again)
+        before = min(self._before, self._task.cancelling() - 1)  # it may have been asked for before the await
+        self._task.get_loop().call_soon(again, self._task, before)
+        for waiter, before, awaited in self._awaiting:
+            if waiter.cancelling() > before:
+                awaited.add_done_callback(functools.partial(again, waiter, before))
+
+
+def _awaiting(task: asyncio.Task[Any] | None) -> Generator[tuple[asyncio.Task[Any], asyncio.Task[Any]]]:
+    """The tasks that stand at `await task`, and those that await them, each with the one that it awaits."""
+    tasks = [] if task is None else [task]
+    for awaited in tasks:
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio tells it in no other way
+            waiter: Any = getattr(callback, "__self__", None)
+            if getattr(waiter, "_fut_waiter", None) is awaited:
+                tasks.append(waiter)
+                yield waiter, awaited
 
 
 # --- from the service thread to a loop ------------------------------------------------------------------------------

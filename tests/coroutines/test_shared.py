@@ -138,6 +138,52 @@ async def test_what_a_block_has_got_outlives_a_cancellation_at_its_end(group, mo
     assert not lock.locked()
 
 
+@pytest.fixture
+def struck(group, monkeypatch):
+    """`await struck(strike)`: a block of two locks, whose end is not answered before `strike` is called."""
+
+    async def block(strike):
+        submit, held_back = group.submit, []
+        async with asyncio.Lock(name="outer"), asyncio.Lock(name="inner"):
+            monkeypatch.setattr(group, "submit", held_back.append)
+            asyncio.get_running_loop().call_soon(strike)
+        monkeypatch.setattr(group, "submit", submit)
+        for call in held_back:
+            submit(call)
+        return "item"
+
+    return block
+
+
+@pytest.mark.parametrize("between", [0, 2])
+async def test_who_awaits_a_task_that_ends_there_is_cancelled_in_its_place(struck, between):
+    """`cancel()` is only handed down to the task that is awaited, and would be lost with it."""
+    got = []
+
+    async def through(tasks):
+        return await asyncio.create_task(through(tasks - 1) if tasks else struck(lambda: first.cancel("enough")))
+
+    async def work():
+        got.append(await through(between))
+        await asyncio.sleep(0)
+
+    first = asyncio.create_task(work())
+    with pytest.raises(asyncio.CancelledError, match="enough"):
+        await first
+    assert (got, first.cancelling()) == (["item"], 1)
+
+
+async def test_who_tidies_up_is_not_cancelled_with_the_task_that_he_awaits(struck):
+    async def tidy_up():
+        asyncio.current_task().cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.sleep(0)
+        task = asyncio.create_task(struck(lambda: task.cancel()))  # noqa: PLW0108 - it has no name yet
+        return await asyncio.sleep(0, await task)
+
+    assert await asyncio.create_task(tidy_up()) == "item"
+
+
 async def test_a_lost_hold_frees_nobody_elses(group):
     """Also where `wait_for` has acquired in a task of its own, as it does before Python 3.12."""
     lock = asyncio.Lock(name="lock")
