@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final
 
 from replicas.objects.stores import ROW, Entry
@@ -51,6 +52,13 @@ class _Taker:
         if self.lanes.get(lane) == ticket:
             del self.lanes[lane]
         return entry
+
+    def oldest(self) -> list[int]:
+        """The ticket of the oldest that the client may have, as a list of at most one. It cannot have a large item that
+        it is still fetching, which is on a lane below 0.
+        """
+        tickets = (ticket for ticket, (lane, _, _) in self.items.items() if lane >= 0 or lane not in self.lanes)
+        return list(islice(tickets, 1))
 
     @property
     def is_empty(self) -> bool:
@@ -119,14 +127,15 @@ class Deliveries:
         if taker is None:
             return kept
         if self.mode == KEEP:
-            kept.append(taker.remove(next(iter(taker.threads.get(thread) or taker.items))))
+            kept += map(taker.remove, list(islice(taker.threads.get(thread, ()), 1)) or taker.oldest())
         else:
             for ticket in list(taker.threads.get(thread, ())):
                 self._received(taker, ticket)
             if taker.count:
                 taker.count -= 1
             else:
-                taker.remove(next(iter(taker.items)))
+                for ticket in taker.oldest():
+                    taker.remove(ticket)
         self._tidy(session, taker)
         return kept
 

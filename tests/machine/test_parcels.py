@@ -50,6 +50,30 @@ def test_it_has_arrived_when_its_getter_says_so_and_not_with_its_voucher() -> No
     assert bench.object("q").is_initial()
 
 
+@pytest.mark.parametrize("redelivers", [False, True])
+def test_no_task_done_is_about_an_item_that_is_still_being_fetched(redelivers: bool) -> None:
+    """Though it is the session's oldest, and whoever says so has taken nothing: a callback of a pool, say."""
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, redelivers)
+    queue.put(True, voucher := send(queue, 1))
+    queue.put(True, b"small")
+    assert [queue.get(False, 1), queue.get(False, 2)] == [voucher, b"small"]
+    queue.task_done(3)
+    assert queue.part(voucher, 0) == b"0 of " + voucher
+    queue.give_up(voucher)
+    assert queue.get(False) == voucher
+
+
+def test_nor_where_the_task_was_another_sessions() -> None:
+    bench = bench_of(3)
+    ann, bob = (bench.open().attach("Queue", "q", 0, True) for _ in range(2))
+    ann.put(True, b"small")
+    ann.put(True, voucher := send(ann, 1))
+    assert [ann.get(False), bob.get(False, 1)] == [b"small", voucher]
+    bob.task_done(2)
+    assert bob.part(voucher, 0) == b"0 of " + voucher
+
+
 def test_what_is_refused() -> None:
     queue = bench_of(3).open().attach("SimpleQueue", "q")
     with pytest.raises(OutcomeUnknown, match="was not put"):
