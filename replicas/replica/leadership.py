@@ -175,6 +175,11 @@ class Leadership:
                 ends += map(self._doom, self.sparing.in_the_way_of(commands.codec.decode(body)))
         return ends
 
+    @property
+    def is_ending_sessions(self) -> bool:
+        """Whether an `Expire` is on its way."""
+        return bool(self._doomed)
+
     def _doom(self, session: int) -> bytes:
         self._doomed.add(session)
         self._sessions.drop(session)

@@ -11,6 +11,7 @@ import pytest
 from dthreading.objects.packing import pack
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
+from dthreading.wire.nonces import marked
 from replicas.classes.host import Host
 from replicas.classes.library import Clock
 from replicas.classes.messages import MAKING, Failed
@@ -18,7 +19,7 @@ from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.messages import Ask
 from tests.classes.bench import module_of
-from tests.replica.harness import Group
+from tests.replica.harness import TTL_MS, Group
 
 TEXT = """
 import time
@@ -29,6 +30,18 @@ class Box:
     def put(self, item): self.items.append(item); return time.time()
     @reads
     def all(self): return self.items
+"""
+SEATS = """
+from dthreading.objects import caller, left
+
+class Box:
+    def __init__(self): self.owner = None
+    def take(self):
+        if self.owner is None: self.owner = caller()
+        return self.owner == caller()
+    @left
+    def gone(self, who):
+        if self.owner == who: self.owner = None
 """
 DATA = Data({})
 
@@ -109,15 +122,16 @@ def test_all_take_the_leaders_state_before_they_leave_version_2() -> None:
 class Boxes(Group):
     """A group with one object, a client at its leader, and hosts that run when they are told to."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, text: str = TEXT) -> None:
         super().__init__(version=MACHINE_VERSION)
         self.hosts: dict[tuple[int, int], Host] = {}
         self._told = dict.fromkeys(self.replicas, 0)
         self.at = self.leader()
-        program = pack(module_of(TEXT, folder).Box).program
+        program = pack(module_of(text, folder).Box).program
         assert until_done(self, self.at, "add", "test", 1, program.encode(), False)["done"]
         self.session = self.open(self.at, 1)
-        self.attach(self.at, 1, self.session, "Object", program.name, DATA.dumps([[], {}]))
+        self.made_of = program.name, DATA.dumps([[], {}])
+        self.attach(self.at, 1, self.session, "Object", *self.made_of)
 
     def call(self, lane: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
         arguments = method, DATA.dumps([*values])
@@ -220,3 +234,26 @@ def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes
     boxes.call(1, "call", "put", 1, connection=2)
     boxes.run()
     assert boxes.answers(2)[1] >= boxes.answers()[0] == 5_000
+
+
+def test_a_holder_that_was_spared_has_left_before_the_call_that_ends_it(tmp_path: Path) -> None:
+    """A host would have that call before the log has the end."""
+    boxes = Boxes(tmp_path, SEATS)
+    boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
+    holder = next(said.session for said in boxes.said[7] if isinstance(said, wire.Opened))
+    boxes.attach(boxes.at, 7, holder, "Object", *boxes.made_of)
+    boxes.say(boxes.at, 7, wire.Attach(holder, 2, "test", "a lock", "Lock", (), 0, True))
+    boxes.say(boxes.at, 7, wire.Call(holder, 0, 1, 2, "acquire", (True, 1), False))
+    boxes.say(boxes.at, 7, wire.Call(holder, 1, 1, 1, "call", ("take", DATA.dumps([])), False))
+    boxes.run()
+    for beat in range(1, 5):
+        boxes.pass_ms(TTL_MS // 2, step_ms=100)
+        boxes.say(boxes.at, 1, wire.Keepalive(boxes.session, beat))
+    assert holder in boxes.replicas[boxes.at].machine.sessions
+    boxes.held = {Accepted}
+    for lane in range(2):
+        boxes.call(lane, "call", "take")
+    boxes.held = set()
+    boxes.settle()
+    boxes.run()
+    assert boxes.answers() == {0: True, 1: True}
