@@ -13,12 +13,14 @@ import functools
 import json
 import logging
 import os
+import re
 import select
 import signal
 import socket
 import sys
 import threading
 import time
+from collections import Counter
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
@@ -35,6 +37,9 @@ LIMITED_BURST: Final = 10
 
 LIMITED_PERIOD_S: Final = 10.0
 """After this the next line says how many were left out."""
+
+REPEATED_PERIOD_S: Final = 600.0
+"""One and the same line has one burst in this time: a member with another secret comes again every second."""
 
 
 PATIENCE_S: Final = 0.05
@@ -55,24 +60,34 @@ LAST_S: Final = 1.0
 class LogLimiter:
     """Lets a burst of lines through, counts the rest, and says the count with the next line of a new period."""
 
-    __slots__ = ("_left_out", "_period_ends_s", "_written")
+    __slots__ = ("_left_out", "_period_ends_s", "_repeated", "_repeated_ends_s", "_written")
 
     def __init__(self) -> None:
         self._period_ends_s = 0.0
         self._written = 0
         self._left_out = 0
+        self._repeated: Counter[str] = Counter()
+        self._repeated_ends_s = 0.0
 
     def warn(self, now_s: float, text: str, level: int = logging.WARNING) -> None:
         """Write `text`, or count it as left out."""
+        if now_s >= self._repeated_ends_s:
+            self._repeated_ends_s = now_s + REPEATED_PERIOD_S
+            self._repeated.clear()
+        line = re.sub(r":\d+(?=:? )", "", text, count=1)  # each connection comes from another port
+        if self._repeated[line] >= LIMITED_BURST:
+            self._left_out += 1
+            return
         if now_s >= self._period_ends_s:
             self._period_ends_s = now_s + LIMITED_PERIOD_S
             if self._left_out:
-                log.log(level, "%d more lines like the following were left out", self._left_out)
+                log.log(level, "%d more lines like those before were left out", self._left_out)
             self._written = self._left_out = 0
         if self._written >= LIMITED_BURST:
             self._left_out += 1
             return
         self._written += 1
+        self._repeated[line] += 1
         log.log(level, "%s", text)
 
 

@@ -51,9 +51,22 @@ def test_a_flood_is_a_burst_and_a_count(caplog: pytest.LogCaptureFixture) -> Non
     assert len(caplog.records) == LIMITED_BURST
     limiter.warn(5.0 + LIMITED_PERIOD_S, "bad bytes again")
     assert [record.getMessage() for record in caplog.records[-2:]] == [
-        f"{1000 - LIMITED_BURST} more lines like the following were left out",
+        f"{1000 - LIMITED_BURST} more lines like those before were left out",
         "bad bytes again",
     ]
+
+
+def test_who_comes_again_every_second_is_not_a_line_a_second(caplog: pytest.LogCaptureFixture) -> None:
+    """As a member does that has another secret. Others are still told of."""
+    logging.getLogger("dthreading").propagate = True
+    limiter = LogLimiter()
+    for second in range(500):
+        limiter.warn(second, f"ended the connection from 10.0.0.3:{40_000 + second}: wrong secret")
+    assert len(caplog.records) == LIMITED_BURST
+    limiter.warn(500, "ended the connection from 10.0.0.4:40000: wrong secret")
+    assert "10.0.0.4" in caplog.records[-1].getMessage()
+    limiter.warn(1_000, "ended the connection from 10.0.0.3:40000: wrong secret")
+    assert "10.0.0.3" in caplog.records[-1].getMessage()
 
 
 @pytest.mark.parametrize("path", ["", "relative", "/does/not/exist"])
