@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from dthreading.commands.output import complain, harmless, print_json, print_table
 from dthreading.commands.questions import ask_all, settings_of
-from dthreading.commands.worries import is_stray, worries
+from dthreading.commands.worries import ids_of, is_stray, worries
 from dthreading.commands.zones import crowded
 from dthreading.connection import resolve
 
@@ -36,7 +36,8 @@ def _run(arguments: argparse.Namespace) -> int:
         print_json({"replicas": answers, "worries": troubles})
         return 1 if troubles else 0
     columns = STATUS_COLUMNS + _rare_columns(answers)
-    print_table(columns, (_status_row(answer, columns) for answer in answers))
+    ids = ids_of(answers)
+    print_table(columns, (_status_row(answer, columns, ids) for answer in answers))
     for trouble in troubles:
         complain(trouble)
     if why := crowded(answers):
@@ -69,10 +70,10 @@ def _compared(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def _status_row(answer: dict[str, Any], columns: tuple[str, ...]) -> tuple[str, ...]:
+def _status_row(answer: dict[str, Any], columns: tuple[str, ...], ids: dict[str, int]) -> tuple[str, ...]:
     role = "no member" if is_stray(answer) else "no access" if answer.get("refused") else "unreachable"
     if "error" in answer:
-        return ("-", answer["address"], "-", role, *("-" for _ in columns[4:]))
+        return (str(ids.get(answer["address"], "-")), answer["address"], "-", role, *("-" for _ in columns[4:]))
     disk = "none" if not answer.get("durable", True) else _size(answer.get("disk_bytes", 0))
     shown = {
         **answer,

@@ -18,7 +18,7 @@ from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["is_stray", "worries"]
+__all__ = ["ids_of", "is_stray", "worries"]
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -42,6 +42,7 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
     leaders = {answer["cluster"]: answer["address"] for answer in answers if answer.get("role") == "leader"}
     yield from _of_silence(answers)
     yield from _of_lists(answers)
+    yield from _of_replacements(answers)
     found = [(answer, list(_of_replica(answer, group, now_s))) for answer in answers if "error" not in answer]
     # That others miss a member needs no word where it is said why.
     absent = {answer["address"] for answer in answers if answer.get("cluster") != group}
@@ -55,6 +56,25 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
                 texts.append(worry.text)
     yield from dict.fromkeys(texts)
     yield from (_of_stray(answer, group, unnamed) for answer in answers if is_stray(answer))
+
+
+def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:
+    """Of the members by address, as the one knows them that has heard of the latest change; none before 0.2.0."""
+    members = [answer for answer in answers if answer.get("member") and "epoch" in answer]
+    latest = max(members, key=lambda answer: answer["epoch"], default={})
+    return dict(zip(latest.get("servers", ()), latest.get("ids", ()), strict=False))
+
+
+def _of_replacements(answers: list[dict[str, Any]]) -> Iterator[str]:
+    """Newcomers that answer at the address of the member whose place they are to take."""
+    ids = ids_of(answers)
+    for answer in answers:
+        address = answer["address"]
+        if answer.get("role") == "newcomer" and address in ids and ids[address] != answer["replica"]:
+            yield (
+                f"{address} is no member yet: it is catching up to take the place of replica {ids[address]}, and has no"
+                " vote until then. Stop no other member meanwhile"
+            )
 
 
 def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:

@@ -66,11 +66,13 @@ def test_a_replica_that_is_down_is_named() -> None:
     with Cluster(3) as cluster:
         leader = cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
+        replica = victim.ask("status")["replica"]
         victim.kill()
         result = ask(cluster, "status")
         assert result.returncode == 1
         assert f"{victim.address} did not answer: Connection refused" in result.stderr
         (row,) = [row for row in result.stdout.splitlines() if victim.address in row]
+        assert row.split()[0] == str(replica)
         assert "unreachable" in row
         answers = json.loads(ask(cluster, "status", "--json").stdout)["replicas"]
         assert ["error" in answer for answer in answers] == [node is victim for node in cluster.nodes]

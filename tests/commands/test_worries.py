@@ -81,6 +81,15 @@ def test_a_lost_disk_is_seen_though_its_replica_does_not_say_so() -> None:
     assert line.startswith("a:1 is of the group g2, and the group g1 has its replica ")
 
 
+def test_a_replacement_at_the_address_of_a_member_that_is_none_yet() -> None:
+    """All three answer, and two of them vote."""
+    others = [member(address, epoch=1, ids=[1, 2, 3]) for address in ("a:1", "b:1")]
+    (line,) = told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4))
+    assert line.startswith("c:1 is no member yet: ")
+    others = [member(address, epoch=2, ids=[1, 2, 4]) for address in ("a:1", "b:1")]
+    assert told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4)) == [], "it will hear so"
+
+
 def test_an_object_that_is_broken() -> None:
     (line,) = told(member("a:1", broken=1), member("b:1", broken=1))
     assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
