@@ -112,6 +112,19 @@ def test_a_backup_is_of_one_moment_while_others_go_on(three: Cluster, tmp_path: 
         assert again > fence + 1_000_000 * FENCES_PER_S
 
 
+def test_no_session_has_the_id_of_one_that_was_opened_after_the_backup(tmp_path: Path) -> None:
+    """Its program goes on with the new group, and knows by that id alone whether it still holds what it took."""
+    with Cluster(1, directory=tmp_path / "cluster") as cluster:
+        backup(cluster, tmp_path / "backup")
+        for _ in range(20):
+            with cluster.client() as former:
+                former.open()
+        restored(cluster, tmp_path / "backup", cluster.nodes[0], tmp_path / "new")
+        with cluster.client() as client:
+            client.open()
+            assert client.session > former.session
+
+
 @pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
 def test_each_object_comes_back(three: Cluster, tmp_path: Path, count: int) -> None:
     """Compared one by one, with what a client is told of it."""

@@ -33,6 +33,10 @@ FENCE_LEAP: Final = 1_000_000_000_000
 """How far they move on where that is not enough, since this machine's clock is behind: what lost members or the time
 since the backup have given in four months at that rate."""
 
+SLOT_LEAP: Final = 1_000_000_000
+"""So many slots are left out. A session's id is its slot, and programs of the former group know by that id what they
+hold: no new session is to have the id of one that was opened after this state."""
+
 PART_BYTES: Final = 1024 * 1024
 """So much of the new snapshot is made at once."""
 
@@ -78,6 +82,7 @@ def make_group(
         machine.settings_above(fence),
     )
     value = encode_configuration(configuration)
+    machine.applied += SLOT_LEAP
     machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.CONFIGURATION), value))
     for newcomer in list(machine.roster.newcomers):
         machine.roster.dismiss(newcomer)
