@@ -275,9 +275,17 @@ def _move_to_end(self: Any, key: Any, last: bool = True) -> None:
         self.book.touched[moved] = None
 
 
+def _missing(self: Any, key: Any) -> Any:
+    """Newer interpreters put the default in without a word to `__setitem__`."""
+    if self.default_factory is None:
+        raise KeyError(key)
+    value = self[key] = self.default_factory()
+    return value
+
+
 def _table_class(base: type) -> Any:
-    more = {"move_to_end": _move_to_end} if base is OrderedDict else {}
-    return type(base.__name__, (Table, base), {"__slots__": ("book",), "base": base, **more})
+    own: dict[type, Any] = {OrderedDict: {"move_to_end": _move_to_end}, defaultdict: {"__missing__": _missing}}
+    return type(base.__name__, (Table, base), {"__slots__": ("book",), "base": base, **own.get(base, {})})
 
 
 TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}

@@ -3,7 +3,8 @@
 that stands in a debugger, or under a laptop's lid, goes on where it was.
 
 Nothing here bears on safety. The end of a session is only proposed later, and ahead of the first word of anybody else
-about an object that it holds or waits for. So no other client can tell that it was not ended in time.
+about an object that it holds or waits for. Until then it counts as a program that runs, so the unnamed objects of its
+namespace are not put back.
 """
 
 from __future__ import annotations
