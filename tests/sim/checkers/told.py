@@ -200,7 +200,10 @@ class Told:
         if decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
             self._read(ask, value, since)
             return False
-        assert (decided.status, decided.value) == (int(call.status), value), f"{name} {ask}: {decided}, told {value}"
+        outcome = decided.status, decided.value
+        if call.withdrawn and ask.operation == "call" and value is False and outcome == (Status.ERROR, "runtime"):
+            outcome = Status.OK, False  # withdrawn while a host had it, which to its caller is a wait in vain
+        assert outcome == (int(call.status), value), f"{name} {ask}: {decided}, told {value}"
         assert decided.slot > since, f"{name} {ask} began after slot {since} was seen, and is {decided.slot}"
         self.told_slot = max(self.told_slot, decided.slot)
         self._count(ask, call, value)
