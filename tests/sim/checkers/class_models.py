@@ -49,6 +49,7 @@ class Object(Model):
         self.state: tuple[int, ...] = ()
         self.fresh = True
         self.missed: list[int] = []
+        self.passed: list[tuple[Any, ...]] = []
         self.waiting = self.line()
 
     @property
@@ -101,6 +102,7 @@ class Object(Model):
             if is_run:
                 self._bring()
             for step, key, value in entry.steps:
+                self.passed.append(self.view())
                 if key[0] and (waiting := self._find(key)) is not None:
                     self._step(waiting, step, value)
                 elif key == AT:
@@ -202,6 +204,11 @@ class Object(Model):
 
     def view(self) -> tuple[Any, ...]:
         return (None if self.me is None else DATA.dumps(self.me.sight()),)
+
+    def views(self) -> list[tuple[Any, ...]]:
+        """A read may have been run between two calls of one entry."""
+        passed, self.passed = self.passed, []
+        return [*passed, self.view()]
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
         """As the next host would find it."""

@@ -148,6 +148,10 @@ class Model:
         """As new, but for whoever waits."""
         raise NotImplementedError
 
+    def views(self) -> list[tuple[Any, ...]]:
+        """Each `view` that it had in the last entry."""
+        return [self.view()]
+
     def view(self) -> tuple[Any, ...]:
         """What its reads answer."""
         return ()

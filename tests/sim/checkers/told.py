@@ -111,11 +111,11 @@ class Told:
                 self.undone.add(name)
         for key in self.reference.touched:
             model = self.reference.objects.get(key)
-            view = model.view() if model is not None else ()
             slots, seen = self.views.setdefault(key, ([], []))
-            if not seen or seen[-1] != view:
-                slots.append(slot)
-                seen.append(view)
+            for view in model.views() if model is not None else [()]:
+                if not seen or seen[-1] != view:
+                    slots.append(slot)
+                    seen.append(view)
 
     # --- the threads' side
 
