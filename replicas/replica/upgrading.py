@@ -12,6 +12,7 @@ from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, Query, ToReplica
 from replicas.machine import commands
 from replicas.machine.core import Machine
+from replicas.objects import KINDS
 from replicas.objects.custom import Custom
 from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.core import Paxos
@@ -26,7 +27,9 @@ KNOWS: Final = "objects.knows"
 SAY_MS: Final = 250
 """How often."""
 
-_NEWER: Final = frozenset({"call", "look", "offer", "meet", "add_part"})
+_NEWER: Final = frozenset(
+    {"call", "look"} | {name for cls in KINDS.values() for name, one in cls.operations.items() if one.since > 1}
+)
 """Operations that a group of an older version does not serve."""
 
 
