@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from replicas.daemon.disk.logwriter import LogWriter
     from replicas.daemon.sockets.clients import Clients
     from replicas.daemon.sockets.peers import Peers
-    from replicas.paxos.alone import Said
+    from replicas.paxos.core import Said
     from replicas.replica.core import Replica
     from replicas.replica.messages import PeerMessage
 

@@ -1,28 +1,80 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Multi-Paxos with a stable leader, sans-IO: the face that the shell sees. step, tick and propose put in, take gets
-out.
+# ruff: noqa: SLF001
+"""Multi-Paxos with a stable leader, sans-IO: `step`, `tick` and `propose` put in, `take` gets out.
 
 After "Paxos Made Moderately Complex" (van Renesse, Altinbuken), the roles collapsed into one process, over a contiguous
-log. What a message causes is in agent.py; this file holds what the shell asks for, and what time causes.
+log. A replica follows by default; it stands for election or leads, at most one of the two. What each role remembers is
+in acceptor.py, follower.py, candidate.py and leader.py; here are the rules of who speaks when.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
-from replicas.paxos.alone import Alone
+from replicas.paxos.acceptor import Acceptor
+from replicas.paxos.candidate import Candidacy
+from replicas.paxos.catchup import CatchUp
+from replicas.paxos.election import Election
 from replicas.paxos.follower import Following
 from replicas.paxos.leader import Leadership
-from replicas.paxos.messages import Fetch, Prepare, PreVote
-from replicas.paxos.types import Durable, Output, Role, Timing
-from replicas.paxos.values import Ballot, Configuration, EntryKind, encode_configuration
+from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGES_IN_FLIGHT
+from replicas.paxos.messages import (
+    Accept,
+    Accepted,
+    Chosen,
+    Fetch,
+    PeerMessage,
+    Prepare,
+    PreVote,
+    PreVoteGranted,
+    Promise,
+    Refuse,
+    TakeOver,
+    Truncated,
+)
+from replicas.paxos.reads import Confirmations
+from replicas.paxos.types import AcceptedEntry, Durable, Output, Record, Role, Timing
+from replicas.paxos.values import (
+    NO_BALLOT,
+    Ballot,
+    Configuration,
+    Entry,
+    EntryKind,
+    decode_ballot,
+    decode_configuration,
+    encode_ballot,
+    encode_configuration,
+)
 
 _COMMAND: Final = int(EntryKind.COMMAND)
+_ONE_COMMAND: Final = bytes([_COMMAND])
+
+FEW: Final = 4
+"""So many may come together: `task_done` and the next `get` always do."""
+
+_FEW_COMMANDS: Final = frozenset(_ONE_COMMAND * count for count in range(1, FEW + 1))
+
+_accept: Final = partial(tuple.__new__, Accept)
+_accepted: Final = partial(tuple.__new__, Accepted)
+_entry: Final = partial(tuple.__new__, Entry)
 
 
-class Paxos(Alone):
+class Said(NamedTuple):
+    """What a command or a few need to be chosen."""
+
+    persist: list[Record]
+    batch: int
+    message: Accept | Accepted
+    """A leader's, to all followers, may leave at once; a follower's, to its leader, when that batch is durable."""
+
+
+_said: Final = partial(tuple.__new__, Said)
+
+
+class Paxos:
     """One replica's part in the agreement. The shell's loop: step, tick and propose; then take, and do what it says."""
 
     def __init__(
@@ -35,14 +87,32 @@ class Paxos(Alone):
         luck: Callable[[], float],
         now_ms: int,
     ) -> None:
-        super().__init__(
-            replica=replica,
-            configuration=configuration,
-            durable=durable,
-            timing=timing,
-            luck=luck,
-            now_ms=now_ms,
-        )
+        assert replica > 0
+        self.replica = replica
+        self._obey(durable.configuration or configuration)
+        self.ballot_in_force = NO_BALLOT  # the highest LEADS up to the floor, as far as it is known here
+        self._timing = timing
+        self._luck = luck
+        self._now_ms = now_ms
+        self._acceptor = Acceptor(durable)
+        self._log = self._acceptor.log
+        self._election = Election(timing, luck, now_ms)
+        self._catch_up = CatchUp(2 * timing.heartbeat_ms)
+        self._confirmations = Confirmations()
+        self._following: Following | None = None
+        self._candidacy: Candidacy | None = None
+        self._leadership: Leadership | None = None
+        self._output = Output()
+        self._known = self._log.chosen  # chosen, and in our log, though perhaps not on our disk yet
+        self._check = (0, 0)  # (slot, chain) that the leader has told and we have not reached
+        self._highest = self._acceptor.promised  # the highest ballot heard of
+        self._beat_ms = now_ms  # when the next heartbeat, or the next sending of votes, is due
+        self._deadline_ms = now_ms  # when a candidacy or a transfer is given up
+        self._transferring = False
+        self._successor: int | None = None  # whom the transfer is for; None: whoever has most
+        self.calm_until_ms = 0
+        """Before that time `tick` would do nothing but note what time it is, and since the last one neither
+        the leader nor what is promised has changed. 0: it has to look."""
         self._polled = 0  # counts a learner's questions, so that it asks all members in turn
         self.guides: tuple[int, ...] = ()
         """Other replicas that a learner may ask: those that it has heard to be members now."""
@@ -53,7 +123,7 @@ class Paxos(Alone):
         if len(self.configuration.members) == 1:
             self._election.deadline_ms = now_ms  # nobody to wait for
 
-    # --- what it is, to read ----------------------------------------------------------------------------------------
+    # --- what it is, to read ------------------------------------------------------------------------------------------
 
     @property
     def role(self) -> Role:
@@ -133,7 +203,7 @@ class Paxos(Alone):
         retry_ms = self._catch_up.retry_ms
         return self._election.deadline_ms if retry_ms is None else min(retry_ms, self._election.deadline_ms)
 
-    # --- what the shell asks ----------------------------------------------------------------------------------------
+    # --- what the shell asks ------------------------------------------------------------------------------------------
 
     @property
     def last_proposed(self) -> int:
@@ -296,7 +366,500 @@ class Paxos(Alone):
         if acknowledgement is not None:
             self._output.send_after_sync.append((following.leader, acknowledgement))
 
-    # --- time -------------------------------------------------------------------------------------------------------
+    # --- a command that comes alone -----------------------------------------------------------------------------------
+
+    def propose_alone(self, *values: bytes) -> Said | None:
+        """The leader's next command, or a few: all before are chosen, and on their way to everybody."""
+        leadership, acceptor, log = self._leadership, self._acceptor, self._log
+        if leadership is None or log.chosen != (before := leadership.last) or self._now_ms >= self.calm_until_ms:
+            return None
+        if acceptor._unsynced or self._output.chosen or leadership.barrier or not 0 < leadership.leads_slot <= before:
+            return None
+        sizes = [len(value) + ENTRY_OVERHEAD_BYTES for value in values]
+        size, count = sum(sizes), len(sizes)
+        if not leadership._fits(size, count) or (count > 1 and size > PAGE_BYTES):
+            return None
+        followers = leadership.followers.values()
+        for follower in followers:
+            if follower.sent != before or follower.catching_up or len(follower.pages) >= PAGES_IN_FLIGHT:
+                return None
+        last = before + count
+        for follower in followers:
+            follower.sent = last
+            follower.pages.append(last)
+            follower.told = before
+        leadership.last = last
+        leadership._window += sizes
+        leadership._window_bytes += size
+        ballot, first = leadership.ballot, before + 1
+        kinds, chain = _ONE_COMMAND * count, log.chain_at(before)
+        message = _accept((ballot, leadership.base, first, kinds, values, before, chain, 0))
+        entries = [_entry((slot, ballot, _COMMAND, value)) for slot, value in enumerate(values, first)]
+        return _said((*acceptor.write_alone(entries), message))
+
+    def accepted_alone(self, source: int, message: Accepted) -> list[Entry] | None:
+        """A follower has all that was proposed. The commands that are chosen by this; None: steps aside."""
+        leadership, log = self._leadership, self._log
+        ballot, upto, received, heartbeat = message
+        if leadership is None or heartbeat or upto != received or ballot != leadership.ballot or self._output.chosen:
+            return None
+        if self._now_ms >= self.calm_until_ms:  # it may be handing over, and this is what it waits for
+            return None
+        follower = leadership.followers.get(source)
+        if follower is None or follower.sent != leadership.last or follower.mark is not None or upto < follower.acked:
+            return None
+        entries: list[Entry] = []
+        chosen = log.chosen
+        if upto > chosen:
+            if upto > chosen + FEW or upto != leadership.last or leadership.others_needed != 1:
+                return None
+            if self._acceptor._unsynced:
+                return None
+            entries = log.span(chosen + 1, upto)
+            for entry in entries:
+                if entry.kind != _COMMAND:
+                    return None
+            log.choose(upto)  # they are on our own disk, and on this follower's
+            self._known = upto
+        follower.acked = upto
+        pages = follower.pages
+        while pages and pages[0] <= upto:
+            pages.popleft()
+        return entries
+
+    def accept_alone(self, source: int, message: Accept) -> tuple[Said, list[Entry]] | None:
+        """A follower hears of the leader's next command, or a few: all before are chosen. With them come those that
+        were not known to be chosen yet.
+        """
+        following, acceptor, log = self._following, self._acceptor, self._log
+        if following is None or self._now_ms >= self.calm_until_ms or acceptor._unsynced or self._output.chosen:
+            return None
+        ballot, _, first, kinds, values, commit, chain, heartbeat = message
+        before = first - 1
+        if commit != before or kinds not in _FEW_COMMANDS or heartbeat or ballot != following.ballot:
+            return None
+        if following.received != before or log.last != before or following.commit > before or acceptor.doubtful:
+            return None
+        if self._check[0] > before:
+            return None
+        entries: list[Entry] = []
+        if log.chosen != before:
+            if log.chosen < before - FEW:
+                return None
+            entries = log.span(log.chosen + 1, before)
+            for entry in entries:
+                if entry.kind != _COMMAND:
+                    return None
+            log.choose(before)
+            self._known = before
+        assert log.chain_at(before) == chain, f"another value was chosen at or below slot {before} elsewhere"
+        self._check = (before, chain)
+        self._election.heard(source, self._now_ms)
+        following.commit = before
+        following.received = last = before + len(values)
+        taken = [_entry((slot, ballot, _COMMAND, value)) for slot, value in enumerate(values, first)]
+        written = acceptor.write_alone(taken)
+        return _said((*written, _accepted((ballot, last, last, 0)))), entries
+
+    def wait_alone(self, persist: list[Record]) -> None:
+        """What was said last is not on disk yet, and something else may come before it is."""
+        first = persist[0]
+        assert type(first) is AcceptedEntry
+        self._acceptor.wait_alone(first.entry.slot, self._now_ms)
+
+    # --- what arrives -------------------------------------------------------------------------------------------------
+
+    def step(self, source: int, message: PeerMessage) -> None:
+        """A message of consensus from replica `source` arrived."""
+        match message:
+            case Accept():
+                self._on_accept(source, message)
+            case Accepted():
+                self._on_accepted(source, message)
+            case Prepare():
+                self._on_prepare(source, message)
+            case Promise():
+                self._on_promise(source, message)
+            case PreVote():
+                self._on_pre_vote(source, message)
+            case PreVoteGranted():
+                self._on_pre_vote_granted(source, message)
+            case Refuse():
+                self._on_refuse(source, message)
+            case Fetch():
+                self._on_fetch(source, message)
+            case Chosen():
+                self._on_chosen(source, message)
+            case Truncated():
+                self._on_truncated(source, message)
+            case TakeOver():
+                self._on_take_over(message)
+            case _:
+                raise AssertionError(message)
+
+    # --- phase 2 ------------------------------------------------------------------------------------------------------
+
+    def _on_accept(self, source: int, message: Accept) -> None:
+        if message.ballot < self._acceptor.promised:
+            self._refuse(source)
+            return
+        if message.ballot.replica != source or source == self.replica:
+            return
+        self._promise_at_least(message.ballot)
+        if self._leadership is not None or self._candidacy is not None:
+            self._stand_back()
+        self._election.heard(source, self._now_ms)
+        following = self._following
+        if following is None or following.ballot != message.ballot:
+            following = self._following = Following(self._acceptor, message.ballot, source, message.base)
+            self.calm_until_ms = 0
+        following.beat_due = max(following.beat_due, message.heartbeat)
+        following.commit = max(following.commit, message.commit)
+        self._check = max(self._check, (message.commit, message.chain))
+        if following.join():
+            following.accept(message)
+        else:
+            self._fetch(source, message.base - 1)
+        self._raise_floor()
+
+    def _on_accepted(self, source: int, message: Accepted) -> None:
+        leadership = self._leadership
+        if leadership is None or message.ballot != leadership.ballot:
+            return
+        leadership.accepted(source, message, self._now_ms)
+        self._count()
+
+    def _count(self) -> None:
+        """Hand out what a quorum has accepted, and confirm what a quorum has confirmed."""
+        leadership = self._leadership
+        assert leadership is not None
+        if self._confirmations.under_way:
+            self._output.confirmed += self._confirmations.reached(leadership.confirmed())
+        if leadership.last > self._log.chosen:
+            upto = leadership.chosen()
+            if upto > self._log.chosen:
+                self._deliver(upto)
+        if self._transferring:
+            self._transfer()
+
+    # --- phase 1 ------------------------------------------------------------------------------------------------------
+
+    def _refuses(self, source: int, transfer: bool) -> bool:
+        """Whether we have a live leader that is not the one who asks. Its own higher Prepare is always heard."""
+        if transfer:
+            return False
+        live = self.replica if self._leadership is not None else self._election.live_leader(self._now_ms)
+        return live is not None and live != source
+
+    def _on_pre_vote(self, source: int, message: PreVote) -> None:
+        if message.ballot <= self._acceptor.promised or self._refuses(source, transfer=False):
+            self._refuse(source)
+        else:
+            self._output.send_now.append((source, PreVoteGranted(message.ballot, self._log.chosen)))
+
+    def _on_pre_vote_granted(self, source: int, message: PreVoteGranted) -> None:
+        candidacy = self._candidacy
+        if candidacy is not None and not candidacy.preparing and candidacy.ballot == message.ballot:
+            candidacy.grant(source, message.chosen)
+            self._advance()
+
+    def _on_prepare(self, source: int, message: Prepare) -> None:
+        promised = self._acceptor.promised
+        if message.ballot.replica != source:
+            return
+        if message.ballot < promised or (message.ballot > promised and self._refuses(source, message.transfer)):
+            self._refuse(source)
+            return
+        if message.ballot > promised:
+            renewed = self._election.live_leader(self._now_ms) == source
+            self._promise_at_least(message.ballot)
+            self._stand_back()
+            if renewed:
+                self._election.heard(source, self._now_ms)
+        self._output.send_after_sync.append((source, self._promise_page(message)))
+
+    def _promise_page(self, message: Prepare) -> Promise:
+        log = self._log
+        start = max(message.from_slot, log.chosen + 1)
+        entries = log.page(start, log.last) if start <= log.last else []
+        more = bool(entries) and entries[-1].slot < log.last
+        return Promise(
+            ballot=message.ballot,
+            from_slot=message.from_slot,
+            entries=tuple(entries),
+            chosen=log.chosen,
+            unknown=tuple(sorted(self._acceptor.doubtful)),
+            next_slot=entries[-1].slot + 1 if more else 0,
+        )
+
+    def _on_promise(self, source: int, message: Promise) -> None:
+        candidacy = self._candidacy
+        if candidacy is None or not candidacy.preparing or candidacy.ballot != message.ballot:
+            return
+        next_slot = candidacy.promised(source, message)
+        if next_slot:
+            self._output.send_now.append((source, Prepare(candidacy.ballot, next_slot, candidacy.transfer)))
+        self._advance()
+
+    def _on_refuse(self, source: int, message: Refuse) -> None:
+        if source not in self.configuration.ids:
+            return
+        self._highest = max(self._highest, message.promised)
+        candidacy = self._candidacy
+        if self._leadership is not None:
+            if message.promised > self._leadership.ballot:
+                # It promised in somebody's failed candidacy: without a ballot above that, it is shut out for ever.
+                self._prepare(transfer=False)
+        elif candidacy is not None:
+            if message.chosen > self._known:
+                self._fetch(source, message.chosen)
+            if message.promised >= candidacy.ballot and not candidacy.preparing:
+                self._stand()
+
+    def _on_take_over(self, message: TakeOver) -> None:
+        following = self._following
+        if following is not None and following.ballot == message.ballot == self._acceptor.promised:
+            self._prepare(transfer=True)
+
+    # --- from role to role --------------------------------------------------------------------------------------------
+
+    def _stand_back(self) -> None:
+        """Lead no more, stand no more: follow whoever comes."""
+        self.calm_until_ms = 0
+        self._leadership = None
+        self._candidacy = None
+        self._transferring = False
+        self._output.failed += self._confirmations.drop()
+        self._election.wait(self._now_ms)
+
+    def _candidate(self, candidacy: Candidacy) -> None:
+        self.calm_until_ms = 0
+        self._leadership = None
+        self._transferring = False
+        self._output.failed += self._confirmations.drop()
+        self._candidacy = candidacy
+        self._catch_up.stop()
+        election_ms = self._timing.election_ms
+        self._deadline_ms = self._now_ms + election_ms + int(election_ms * self._luck())
+        self._beat_ms = self._now_ms + self._timing.heartbeat_ms
+
+    def _stand(self) -> None:
+        """Ask whether a candidacy would find a quorum, before anything is changed by it."""
+        ballot = self._next_ballot()
+        self._candidate(
+            Candidacy(
+                replica=self.replica,
+                ballot=ballot,
+                configuration=self.configuration,
+                from_slot=self._log.chosen + 1,
+                preparing=False,
+            )
+        )
+        self._output.send_now += [(member, PreVote(ballot)) for member in self._others()]
+        self._advance()
+
+    def _prepare(self, *, transfer: bool) -> None:
+        """Phase 1 under a ballot of our own, above all that we have heard of."""
+        if not self._is_member:
+            return
+        ballot = self._next_ballot()
+        self._promise_at_least(ballot)
+        first = self._log.chosen + 1
+        self._candidate(
+            Candidacy(
+                replica=self.replica,
+                ballot=ballot,
+                configuration=self.configuration,
+                from_slot=first,
+                preparing=True,
+                transfer=transfer,
+            )
+        )
+        # Only when our own promise is durable: after a restart we propose above it, so no ballot is ever used twice.
+        self._send_promised(self._others(), Prepare(ballot, first, transfer))
+
+    def _advance(self) -> None:
+        """Something arrived or reached the disk: whatever waited for it goes on."""
+        candidacy = self._candidacy
+        if self._leadership is not None:
+            self._count()
+        elif candidacy is not None and candidacy.preparing:
+            self._advance_preparing(candidacy)
+        elif candidacy is not None:
+            if candidacy.ballot <= self._acceptor.promised:
+                self._stand()
+            elif candidacy.granted and not self._lags(candidacy):
+                self._prepare(transfer=False)
+
+    def _advance_preparing(self, candidacy: Candidacy) -> None:
+        if candidacy.ballot != self._acceptor.promised:
+            self._stand_back()
+        elif candidacy.complete(self._acceptor) and not self._lags(candidacy):
+            self._lead_after(candidacy)
+
+    def _lags(self, candidacy: Candidacy) -> bool:
+        """Whether a voter knows more to be chosen than we do; then we are fetching it."""
+        behind = candidacy.behind()
+        if behind is None or behind[1] <= self._log.chosen:
+            return False
+        self._fetch(*behind)
+        return True
+
+    def _lead_after(self, candidacy: Candidacy) -> None:
+        """Phase 1 is done: propose again whatever may have been chosen, then LEADS, our first own entry."""
+        recovered = candidacy.recovered(self._acceptor, self.ballot_in_force)
+        self._candidacy = None
+        self._following = None
+        self._catch_up.stop()
+        leadership = Leadership(self._acceptor, self.replica, self.configuration, self._now_ms)
+        self._leadership = leadership
+        for entry in recovered:
+            slot = leadership.propose(entry.kind, entry.value)
+            if entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):
+                leadership.barrier = slot  # it is the last slot of its epoch: another quorum rules beyond it
+                break
+        if not leadership.barrier:
+            leadership.leads_slot = leadership.propose(int(EntryKind.LEADS), encode_ballot(leadership.ballot))
+        self._beat_ms = self._now_ms
+
+    def _transfer(self) -> None:
+        """Hand over as soon as somebody has everything, or when waiting for that takes too long."""
+        leadership = self._leadership
+        assert leadership is not None
+        target = self._successor
+        if target not in leadership.followers:
+            target = leadership.most_advanced(self._now_ms, self._timing.election_ms)
+        late = self._now_ms >= self._deadline_ms
+        if target is None and not late:
+            return
+        if target is not None:
+            if leadership.followers[target].acked < leadership.last and not late:
+                return
+            self._output.send_now.append((target, TakeOver(leadership.ballot)))
+        self._stand_back()
+
+    # --- the floor ----------------------------------------------------------------------------------------------------
+
+    def _raise_floor(self) -> None:
+        """What is known to be chosen, and is on our disk, is handed out. (A leader hands out by its count alone.)"""
+        if self._leadership is not None:
+            return
+        following = self._following
+        if following is not None:
+            self._known = max(self._known, following.held())
+        if self._known > self._log.chosen:
+            upto = min(self._known, self._acceptor.durable)
+            if upto > self._log.chosen:
+                self._deliver(upto)
+        slot, chain = self._check
+        if self._log.first - 1 <= slot <= self._log.chosen:
+            assert self._log.chain_at(slot) == chain, f"another value was chosen at or below slot {slot} elsewhere"
+        if following is not None and following.received is None:
+            following.join()
+
+    def _deliver(self, upto: int) -> None:
+        """The floor rises to `upto`: each entry is handed out, once, and obeyed if it concerns consensus itself."""
+        entries = self._log.choose(upto)
+        self._output.chosen += entries
+        self._known = max(self._known, upto)
+        epoch = self.configuration.epoch
+        for entry in entries:
+            if entry.kind == EntryKind.LEADS:
+                # A late re-proposal of an older LEADS takes nothing back.
+                self.ballot_in_force = max(self.ballot_in_force, decode_ballot(entry.value))
+            elif entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):
+                self._obey(decode_configuration(entry.value))
+        if self.configuration.epoch != epoch:
+            self._enter_epoch()
+
+    def _obey(self, configuration: Configuration) -> None:
+        """These are the members from now on."""
+        self.configuration = configuration
+        self.calm_until_ms = 0
+        # Looked up once: each message and each turn asks.
+        self._is_member = self.replica in configuration.ids
+
+    def _changes_epoch(self, entry: Entry) -> bool:
+        """A configuration entry that does not follow the epoch in force is a no-op."""
+        return decode_configuration(entry.value).epoch == self.configuration.epoch + 1
+
+    def _enter_epoch(self) -> None:
+        """Another set of members votes from the next slot on, and has promised nobody anything: phase 1 starts anew."""
+        if self._leadership is not None and self._is_member:
+            assert self._leadership.last == self._log.chosen, "something was proposed past a configuration entry"
+            self._prepare(transfer=False)
+        elif self._leadership is not None or self._candidacy is not None:
+            self._stand_back()
+
+    # --- catching up --------------------------------------------------------------------------------------------------
+
+    def _fetch(self, source: int, target: int) -> None:
+        if target > self._known and self._catch_up.want(source, target, self._now_ms):
+            self.calm_until_ms = 0
+            self._output.send_now.append((source, Fetch(self._known + 1)))
+
+    def _on_fetch(self, source: int, message: Fetch) -> None:
+        log = self._log
+        if message.from_slot < log.first:
+            self._output.send_now.append((source, Truncated(log.first)))
+        elif message.from_slot <= log.chosen:
+            page = log.page(message.from_slot, log.chosen)
+            kinds = bytes([entry.kind for entry in page])
+            values = tuple([entry.value for entry in page])
+            chosen = Chosen(message.from_slot, kinds, values, log.chosen, self._acceptor.promised)
+            self._output.send_now.append((source, chosen))
+
+    def _on_chosen(self, source: int, message: Chosen) -> None:
+        last = message.first + len(message.values) - 1
+        if self._leadership is not None or message.first > self._known + 1 or last <= self._known:
+            return
+        # These slots will count as accepted, which only a ballot above that of their choosing may hear.
+        self._promise_at_least(message.promised)
+        ballot = self._acceptor.promised
+        for slot in range(self._known + 1, last + 1):
+            index = slot - message.first
+            # As if accepted at our promise: whoever proposes under that ballot proposes just this value here.
+            self._acceptor.write(Entry(slot, ballot, message.kinds[index], message.values[index]))
+        self._known = last
+        if not self._is_member:
+            self._catch_up.want(source, message.chosen, self._now_ms)
+        again = self._catch_up.reached(last, self._now_ms)
+        if again is not None:
+            self._output.send_now.append((again, Fetch(last + 1)))
+        if self._candidacy is not None:
+            self._deadline_ms = max(self._deadline_ms, self._now_ms + self._timing.election_ms)
+        self._raise_floor()
+        self._advance()
+
+    def _on_truncated(self, source: int, message: Truncated) -> None:
+        if self._leadership is None and message.first_kept > self._known + 1:
+            self._output.fetch_snapshot_from = source
+            self._catch_up.stop()
+
+    # --- promising and answering --------------------------------------------------------------------------------------
+
+    def _promise_at_least(self, ballot: Ballot) -> None:
+        if ballot > self._acceptor.promised:
+            self._acceptor.promise(ballot)
+            self._following = None
+            self.calm_until_ms = 0
+
+    def _refuse(self, source: int) -> None:
+        self._send_promised([source], Refuse(self._acceptor.promised, self._log.chosen))
+
+    def _send_promised(self, members: Sequence[int], message: PeerMessage) -> None:
+        """To be sent as soon as our promise is on disk, which it nearly always is."""
+        durable = self._acceptor.promised_durably == self._acceptor.promised
+        queue = self._output.send_now if durable else self._output.send_after_sync
+        queue += [(member, message) for member in members]
+
+    def _others(self) -> list[int]:
+        return [member for member in self.configuration.ids if member != self.replica]
+
+    def _next_ballot(self) -> Ballot:
+        return Ballot(max(self._highest, self._acceptor.promised).round + 1, self.replica)
+
+    # --- time ---------------------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
         """It is now `now_ms`. At any time, any number of times; before step(), and no later than `wake_ms`."""

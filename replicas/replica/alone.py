@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A command that comes alone, or a few, from the client's call to the answer: see `paxos.alone`, whose rule holds here,
+"""A command that comes alone, or a few, from the client's call to the answer: see `Paxos`, whose rule holds here,
 too. Each function steps aside, having changed nothing, or does what the replica would have done, and says what its
 `take` would have said.
 
@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import ARGUMENTS_MAX
 from replicas.objects import OPERATION_NAMES, READ_NAMES
-from replicas.paxos.alone import FEW
+from replicas.paxos.core import FEW
 from replicas.replica.hosting import Pending
 from replicas.replica.upgrading import needs_the_newest
 
 if TYPE_CHECKING:
     from dthreading.wire.messages import Call, ToClient
-    from replicas.paxos.alone import Said
+    from replicas.paxos.core import Said
     from replicas.paxos.messages import Accept, Accepted
     from replicas.paxos.types import Entry, Record
     from replicas.replica.core import Replica

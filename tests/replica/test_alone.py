@@ -14,7 +14,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Status
-from replicas.paxos import alone as consensus
+from replicas.paxos import core as consensus
 from replicas.paxos import leader as leading
 from replicas.paxos.messages import Accepted
 from replicas.replica import snapshots

@@ -7,7 +7,7 @@ from typing import Any
 
 from dthreading.wire import messages as wire
 from dthreading.wire.rights import Rights
-from replicas.replica import hosted
+from replicas.replica import core
 from tests.replica.harness import TTL_MS, Group
 
 ORDERS = Rights("client", ("test", "orders*"), "the grant 7")
@@ -87,7 +87,7 @@ def test_a_session_that_has_used_another_namespace_does_not_come_back_with_less_
 
 
 def test_asking_for_ever_more_of_them_ends_the_connection(monkeypatch: Any) -> None:
-    monkeypatch.setattr(hosted, "FORBIDDEN_MAX", 10)
+    monkeypatch.setattr(core, "FORBIDDEN_MAX", 10)
     group, leader, session = opened()
     for handle in range(1, 12):
         assert CONNECTION not in group.hung_up

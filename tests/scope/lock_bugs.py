@@ -13,28 +13,28 @@ _WITHDRAWN = LockScope(acquires=2, withdrawals=1)
 BUGS: Final = (
     Bug(
         "a Withdraw leaves a ghost in the line",
-        "replicas.machine.calls:Calls._abandon",
+        "replicas.machine.core:Machine._abandon",
         "waiter.leave()",
         "queue = waiter.queue",
         _WITHDRAWN,
     ),
     Bug(
         "a Withdraw that overtakes its call is forgotten",
-        "replicas.machine.calls:Calls._withdraw",
+        "replicas.machine.core:Machine._withdraw",
         "lane = self._new_number(session, withdraw.lane, withdraw.number)",
         "return",
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),
     Bug(
         "a call that was sent again is applied again",
-        "replicas.machine.calls:Calls._new_number",
+        "replicas.machine.core:Machine._new_number",
         "number <= lane.number:",
         "number < lane.number:",
         LockScope(acquires=1, breaks=1),
     ),
     Bug(
         "a copy of a call is not answered",
-        "replicas.machine.calls:Calls._repeat",
+        "replicas.machine.core:Machine._repeat",
         "if lane.reply is not None:",
         "if False:",
         LockScope(acquires=1, breaks=1),
@@ -55,7 +55,7 @@ BUGS: Final = (
     ),
     Bug(
         "an undo gives back nothing",
-        "replicas.machine.calls:Calls._undo",
+        "replicas.machine.core:Machine._undo",
         "subject.fault is None",
         "subject.fault is not None",
         _WITHDRAWN,

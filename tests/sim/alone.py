@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire.messages import Call, ToReplica
-from replicas.paxos.alone import Said
+from replicas.paxos.core import Said
 from replicas.paxos.messages import Accept, Accepted
 from replicas.replica import alone
 from replicas.replica.core import Replica

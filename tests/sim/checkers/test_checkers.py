@@ -16,7 +16,6 @@ from dthreading.testing.history.linearizability import Verdict
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine import commands, sessions
-from replicas.machine.calls import Calls
 from replicas.machine.core import Machine
 from replicas.objects.condition import Condition
 from replicas.objects.deliveries import Deliveries
@@ -102,7 +101,7 @@ def _forget_the_next(self: Ownable) -> None:
     self.owner, self.thread, self.count = None, 0, 0
 
 
-def _no_copies(self: Calls, session: Any, index: int, number: int) -> Any:
+def _no_copies(self: Machine, session: Any, index: int, number: int) -> Any:
     return session.lanes.setdefault(index, sessions.Lane(number))
 
 
@@ -125,7 +124,7 @@ def test_an_unfair_or_forgetful_lock_is_found(
 
 def test_a_call_that_is_done_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """At most once, from (session, lane, number)."""
-    monkeypatch.setattr(Calls, "_new_number", _no_copies)
+    monkeypatch.setattr(Machine, "_new_number", _no_copies)
     group = Group()
     group.attach(1, "Semaphore", 0)
     group.call(2, 0, 1, 1, "release", 1)
