@@ -5,7 +5,7 @@ Prints a table: bug, area, worlds until caught, in which world, by which check, 
 catches it where no world does (as is recorded with the bug, and not tried here). Exit code 1 when a bug escapes both.
 `--record` keeps what was found in recorded.json, from which CI runs each bug's world again; what was
 searched for and escapes is kept as that; with `--again`, after a change of the simulator, only what the recorded worlds
-do not catch any more is searched for. `--list` says what each bug is and what it is like.
+do not catch any more is searched for. `--list` says what each bug is and what catches it.
 """
 
 from __future__ import annotations
@@ -67,9 +67,8 @@ def report(found: list[Found]) -> bool:
     unfit = [one for one in found if one.trouble]
     no_world = [one for one in found if one.recorded.world is None and not one.trouble]
     escaped = [one for one in no_world if not one.bug.unit]
-    before = sum(one.bug.before_first_run for one in found)
     caught = len(found) - len(unfit) - len(no_world)
-    print(f"\n{len(found)} bugs, {before} of them written before the first run:", end=" ")
+    print(f"\n{len(found)} bugs:", end=" ")
     print(f"{caught} caught by worlds, {len(no_world) - len(escaped)} by a test alone, {len(escaped)} escape")
     print(*[f"    {one.bug.name}: {one.bug.wrong}" for one in escaped], sep="\n")
     if unfit:
@@ -91,8 +90,7 @@ def main(argv: list[str] | None = None) -> int:
     bugs = chosen(load(), options.names)
     if options.list:
         for bug in bugs:
-            like = f"    like: {bug.origin}\n" if bug.origin else ""
-            print(f"{bug.area}: {bug.name}\n    {bug.wrong}\n{like}    {catcher(bug)}")
+            print(f"{bug.area}: {bug.name}\n    {bug.wrong}\n    {catcher(bug)}")
         return 0
     seeds = range(options.first, options.first + options.seeds)
     known = records.read() if options.again else {}

@@ -1,24 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The deliberate bugs, as they stand in bugs/*.toml: what each is, and what the product's source becomes with it.
+"""The deliberate bugs, as they stand in bugs/*.toml: each names a function of the product, and what it does wrong.
 
-A bug is data, because a bug that is code would be run by somebody. Each file of bugs/ is an area; each `[[bug]]` says
+Each file of bugs/ is an area, and each of its tables a bug, under the name by which recorded.json knows it:
 
-    name               what it is called; for ever, since recorded.json knows it by that
-    wrong              what goes wrong, in a sentence
-    origin             where there is one: what kind of slip it is, or which paper or other system knows it
-    before_first_run   whether it was written before any bug was run against the simulator
-    unit               where there is one: a test, as pytest is told of it, that fails with this bug
-    [[bug.edit]]       file, old, new: the text `old` stands exactly once in the file and becomes `new`
+    wrong      what goes wrong, in a sentence
+    function   "replicas/paxos Leadership.chosen": the folder, and the function, with its class where that helps
+    skips, true, false, confuses, returns
+               exactly one of them: the fault, as faults.py describes it
+    unit       where there is one: one case of a test, as pytest is told of it, that fails with this bug
 
-A bug whose text is not found any more must be written anew for the code as it is by now, or is gone with that code.
+So lines may be rewritten, and functions may move between the files of a folder, without a change here.
 """
 
 from __future__ import annotations
 
+import ast
+import functools
+import re
 import tomllib
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from tests.mutants.faults import FAULTS, Function
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 BUGS: Final = Path(__file__).resolve().parent / "bugs"
@@ -26,6 +31,7 @@ BUGS: Final = Path(__file__).resolve().parent / "bugs"
 SIMULATIONS: Final = {
     "paxos": ("consensus", "group"),
     "storage": ("storage", "group"),
+    "members": ("members",),
     "classes": ("classes",),
     "coroutines": ("coroutines",),
     "endings": ("programs",),
@@ -33,28 +39,11 @@ SIMULATIONS: Final = {
     "naming": (),  # no world has name servers
     "private": (),  # whatever simulated clients have is the group's
 }
-"""Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups alone,
-but for bugs of consensus."""
+"""Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
 
 
 class DoesNotApplyError(Exception):
-    """The product's text has changed under a bug, which must be written anew."""
-
-
-@dataclass(frozen=True, slots=True)
-class Edit:
-    """One change of one file."""
-
-    file: str
-    old: str
-    new: str
-
-    def applied_to(self, source: str) -> str:
-        """The source with this edit; it must fit in exactly one place, or another bug than the one meant is planted."""
-        count = source.count(self.old)
-        if count != 1:
-            raise DoesNotApplyError(f"{self.file} holds this text {count} times, not once:\n{self.old}")
-        return source.replace(self.old, self.new)
+    """The product has no such function any more, or several, or the fault finds nothing in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,45 +53,55 @@ class Bug:
     name: str
     area: str
     wrong: str
-    before_first_run: bool
-    edits: tuple[Edit, ...]
-    origin: str = ""
+    function: str
+    fault: tuple[str, str]
+    """A key of FAULTS, and what it is given."""
     unit: str = ""
     """A test that catches it, whether a world does or not; "" where none is known. See units.py."""
 
     @property
     def simulations(self) -> tuple[str, ...]:
         """Where it is looked for, in that order."""
-        of_consensus = all(edit.file.startswith("replicas/paxos/") for edit in self.edits)
-        whole = ("members",) if self.area == "members" else ("group",)
-        return SIMULATIONS.get(self.area, ("consensus", *whole) if of_consensus else whole)
+        return SIMULATIONS.get(self.area, ("group",))
 
-    def sources(self) -> dict[str, str]:
-        """The files that differ from the product's, by path, with the bug in them."""
-        sources: dict[str, str] = {}
-        for edit in self.edits:
-            source = sources.get(edit.file)
-            if source is None:
-                source = (ROOT / edit.file).read_text(encoding="utf-8")
-            try:
-                sources[edit.file] = edit.applied_to(source)
-            except DoesNotApplyError as error:
-                raise DoesNotApplyError(f"the bug {self.name!r} does not apply any more: {error}") from error
-        return sources
+    def module(self) -> tuple[Path, ast.Module]:
+        """The file that has the function, and its code with the bug in it."""
+        folder, name = self.function.split()
+        owner, _, function = name.rpartition(".")
+        fault, given = self.fault
+        definition = re.compile(rf"def _*{function}\b")
+        found = []
+        for path, source in _sources(folder).items():
+            if definition.search(source):
+                tree = ast.parse(source)
+                found += [(path, tree) for one in _functions(tree, owner, function) if FAULTS[fault](one, given)]
+        if len(found) != 1:
+            raise DoesNotApplyError(
+                f"the bug {self.name!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
+                f" and have a place for `{fault} = {given!r}`"
+            )
+        return found[0][0], ast.fix_missing_locations(found[0][1])
+
+
+@functools.cache
+def _sources(folder: str) -> dict[Path, str]:
+    return {path: path.read_text(encoding="utf-8") for path in sorted((ROOT / folder).rglob("*.py"))}
+
+
+def _functions(scope: ast.Module | ast.ClassDef, owner: str, name: str) -> Iterator[Function]:
+    for node in scope.body:
+        if isinstance(node, ast.ClassDef) and owner in {"", node.name.lstrip("_")}:
+            yield from _functions(node, "", name)
+        elif isinstance(node, Function) and not owner and name in {node.name, node.name.lstrip("_")}:
+            yield node
 
 
 def load() -> dict[str, Bug]:
     """All bugs by name, area by area."""
     bugs: dict[str, Bug] = {}
     for path in sorted(BUGS.glob("*.toml")):
-        for record in tomllib.loads(path.read_text(encoding="utf-8"))["bug"]:
-            edits = tuple(Edit(**edit) for edit in record.pop("edit"))
-            bug = Bug(area=path.stem, edits=edits, **record)
-            assert bug.name not in bugs, f"two bugs are called {bug.name!r}"
-            bugs[bug.name] = bug
+        for name, table in tomllib.loads(path.read_text(encoding="utf-8")).items():
+            assert name not in bugs, f"two bugs are called {name!r}"
+            (fault,) = [(key, table.pop(key)) for key in FAULTS if key in table]
+            bugs[name] = Bug(name, path.stem, fault=fault, **table)
     return bugs
-
-
-def module_of(file: str) -> str:
-    """The module that a file of the product is."""
-    return file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")

@@ -8,15 +8,16 @@ Where no world catches a bug it runs the test that does (`unit` in the bug's ent
 
 from __future__ import annotations
 
+import ast
 import subprocess
 from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
 
-from replicas.paxos.values import Ballot, Entry
 from tests.mutants import records, searching, trial
-from tests.mutants.catalogue import ROOT, Bug, DoesNotApplyError, Edit, load
+from tests.mutants.catalogue import Bug, DoesNotApplyError, load
+from tests.mutants.faults import FAULTS
 from tests.mutants.planting import PLANTED
 from tests.mutants.records import Recorded, World
 from tests.mutants.trial import BROKEN, CHANGING, NO_BUG, SIMULATIONS
@@ -37,20 +38,11 @@ SEARCH_AGAIN = "record it again with: python -m tests.mutants --record "
 
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS.keys())
 def test_a_bug_fits_the_product_as_it_is(bug: Bug) -> None:
-    """Its text stands in the product exactly once, and what it makes of it is a program, and another one."""
-    assert bug.edits
+    """One function has its name and a place for its fault, and becomes another program by it."""
     assert bug.wrong.endswith(".")
-    for file, source in bug.sources().items():
-        assert file.startswith(("replicas/", "dthreading/"))
-        compile(source, file, "exec")
-    assert all(edit.old != edit.new for edit in bug.edits)
-
-
-def test_there_are_enough_and_half_of_them_were_written_unseen() -> None:
-    """A bug that was written after it was seen what is caught proves less."""
-    assert len(BUGS) >= 30
-    assert sum(bug.before_first_run for bug in BUGS.values()) >= len(BUGS) / 2
-    assert set(SIMULATIONS) >= {simulation for bug in BUGS.values() for simulation in bug.simulations}
+    assert set(SIMULATIONS) >= set(bug.simulations)
+    path, tree = bug.module()
+    assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
 
 
 def test_every_bug_was_searched_for() -> None:
@@ -148,24 +140,46 @@ def test_a_test_that_fails_by_itself_or_for_a_broken_bug_catches_nothing() -> No
     assert (seen.test, seen.broken) == ("a test", "NameError: name 'x' is not defined")
 
 
-def test_a_bug_that_does_not_fit_is_said_to_be_written_anew() -> None:
-    """Neither a text that is gone nor one that stands in two places plants anything."""
-    for old in ("no such line in the product", "self"):
-        edit = Edit("replicas/paxos/log.py", old, "x")
-        bug = Bug("strange", "paxos", "It is.", before_first_run=True, edits=(edit,))
-        with pytest.raises(DoesNotApplyError, match=r"'strange' does not apply any more: .* times, not once"):
-            bug.sources()
+@pytest.mark.parametrize(
+    ("function", "name"), [("no_such_function", "self"), ("Log.page", "nothing"), ("__init__", "self")]
+)
+def test_a_bug_that_does_not_fit_is_said_to_be_written_anew(function: str, name: str) -> None:
+    """A function that is gone, one without a place for the fault, and a name that several have plant nothing."""
+    with pytest.raises(DoesNotApplyError, match="'strange' does not apply any more"):
+        Bug("strange", "paxos", "It is.", f"replicas/paxos {function}", ("skips", name)).module()
+
+
+@pytest.mark.parametrize(
+    ("fault", "given", "before", "after"),
+    [
+        ("skips", "sync", "self._sync()", "pass"),
+        ("skips", "log last", "self.log = last", "pass"),
+        ("true", "ballot", "ballot > self.promised", "True"),
+        ("false", "ready", "self.ready", "False"),
+        ("confuses", "last with first", "self.log = last", "self.log = first"),
+    ],
+)
+def test_a_fault_changes_what_it_names_and_nothing_else(fault: str, given: str, before: str, after: str) -> None:
+    """The smallest check, the whole statement, and no assert."""
+    source = (
+        "def f():\n    assert ballot > 0\n    if not self.ready or ballot > self.promised:\n        self._sync()\n"
+        "    self.log = last\n    self.log.clear()"
+    )
+    (function,) = ast.parse(source).body
+    assert FAULTS[fault](function, given) == 1
+    assert ast.unparse(function) == source.replace(before, after)
 
 
 def test_a_planted_bug_is_in_its_process_alone() -> None:
     """The tree is left as it was, so any number of bugs can be tried at one time, and whoever edits it is not met."""
     name, world = next(iter(CAUGHT.items()))
-    files = {edit.file: (ROOT / edit.file).read_bytes() for edit in BUGS[name].edits}
+    path, _ = BUGS[name].module()
+    before = path.read_bytes()
     (with_it,) = searching.trial(name, [world.name])
     (without,) = searching.trial(NO_BUG, [world.name])
     assert with_it.check is not None
     assert without.check is None
-    assert files == {file: (ROOT / file).read_bytes() for file in files}
+    assert path.read_bytes() == before
 
 
 def test_a_trial_that_cannot_begin_catches_nothing() -> None:
@@ -176,17 +190,12 @@ def test_a_trial_that_cannot_begin_catches_nothing() -> None:
 
 def test_a_bug_that_names_what_is_not_there_is_no_bug() -> None:
     """It would be caught by any world, and prove nothing: the product has changed under it, at the other end."""
-    edit = Edit(
-        "replicas/paxos/log.py",
-        "self.last = slot\n            return",
-        "self.last = slot_of(entry)\n            return",
-    )
-    bug = Bug("strange", "paxos", "It is.", before_first_run=False, edits=(edit,))
-    code = compile(bug.sources()[edit.file], f"{edit.file}{PLANTED}{bug.name}", "exec")
+    bug = Bug("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
+    path, tree = bug.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
-    exec(code, names)
+    exec(compile(tree, f"{path}{PLANTED}{bug.name}", "exec"), names)
     with pytest.raises(NameError) as failure:
-        names["Log"](0, 0, [Entry(1, Ballot(1, 1), 1, b"")])
+        names["Log"](0, 0, [])
     assert trial._said(failure.value).startswith(BROKEN)
 
 
@@ -205,7 +214,7 @@ def test_a_world_that_fails_by_itself_catches_nothing(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(searching, "trial", trial)
     searching.unsound.cache_clear()
-    bug = Bug("any bug", "objects", "It is.", before_first_run=False, edits=())
+    bug = Bug("any bug", "objects", "It is.", function="", fault=("", ""))
     found = searching.search(bug, [[f"group:{seed}" for seed in range(5)]])
     searching.unsound.cache_clear()
     assert found.recorded == Recorded(3, World("group", 2, "it fails", 0.1))

@@ -10,19 +10,19 @@ then too, and catches nothing. A bug that names what the product does not know (
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import json
 import os
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import hypothesis  # noqa: F401 - with pytest itself, what is most of a short test's time: once, before they are forked
 import pytest
 
-from tests.mutants.catalogue import Bug, load
-from tests.mutants.planting import PLANTED, plant
+from tests.mutants.catalogue import load
+from tests.mutants.planting import PLANTED, Planter, plant, plant_nothing
 from tests.mutants.searching import Outcome
 
 TEST_S = 60
@@ -54,26 +54,19 @@ class FirstFailure:
             self.test = self.test or report.nodeid
 
 
-def as_it_is(bugs: Sequence[Bug]) -> Bug:
-    """The modules that any of these change, with nothing changed in them."""
-    edits = tuple(dataclasses.replace(edit, new=edit.old) for bug in bugs for edit in bug.edits)
-    return dataclasses.replace(bugs[0], name="control", edits=edits)
-
-
-def run(bug: Bug, tests: Sequence[str]) -> Outcome:
+def run(name: str, planter: Planter, tests: Sequence[str]) -> Outcome:
     """In this process, which nobody uses for anything else."""
-    planter = plant(bug)
     seen = FirstFailure()
     options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "-W", IMPORTED_BEFORE]
     code = pytest.main([*options, *tests], plugins=[seen])
     if planter.unplanted:
-        return Outcome(bug.name, None, seen.ran, f"nobody has imported {sorted(planter.unplanted)}")
+        return Outcome(name, None, seen.ran, f"nobody has imported {sorted(planter.unplanted)}")
     if code not in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED} or not seen.ran:
-        return Outcome(bug.name, None, seen.ran, f"pytest ended with {code!r}")
-    return Outcome(bug.name, seen.test, seen.ran, seen.broken)
+        return Outcome(name, None, seen.ran, f"pytest ended with {code!r}")
+    return Outcome(name, seen.test, seen.ran, seen.broken)
 
 
-def run_apart(bug: Bug, tests: Sequence[str]) -> Outcome:
+def run_apart(name: str, planting: Callable[[], Planter], tests: Sequence[str]) -> Outcome:
     """In a process that is forked for it, and says nothing else."""
     reading, writing = os.pipe()
     child = os.fork()
@@ -83,16 +76,16 @@ def run_apart(bug: Bug, tests: Sequence[str]) -> Outcome:
         os.dup2(nowhere, 1)
         os.dup2(nowhere, 2)
         try:
-            outcome = run(bug, tests)
+            outcome = run(name, planting(), tests)
         except BaseException as error:
-            outcome = Outcome(bug.name, None, 0, f"{type(error).__name__}: {error}")
+            outcome = Outcome(name, None, 0, f"{type(error).__name__}: {error}")
         os.write(writing, json.dumps(outcome).encode())
         os._exit(0)
     os.close(writing)
     with os.fdopen(reading, "rb") as pipe:
         said = pipe.read()
     os.waitpid(child, 0)
-    return Outcome(*json.loads(said)) if said else Outcome(bug.name, None, 0, "the process has died")
+    return Outcome(*json.loads(said)) if said else Outcome(name, None, 0, "the process has died")
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -103,11 +96,12 @@ def main(argv: list[str] | None = None) -> int:
     options = parser.parse_args(argv)
     known = load()
     pairs = [pair.partition("=") for pair in options.pairs]
-    runs = [(known[name], tests.split(",")) for name, _, tests in pairs]
+    runs = [(name, partial(plant, known[name]), tests.split(",")) for name, _, tests in pairs]
     if options.control:
-        runs = [(as_it_is([bug for bug, _ in runs]), [*dict.fromkeys(test for _, tests in runs for test in tests)])]
-    for bug, tests in runs:
-        print(json.dumps(run_apart(bug, tests)._asdict()), flush=True)
+        together = [*dict.fromkeys(test for _, _, tests in runs for test in tests)]
+        runs = [("control", partial(plant_nothing, [known[name] for name, _, _ in runs]), together)]
+    for one in runs:
+        print(json.dumps(run_apart(*one)._asdict()), flush=True)
     return 0
 
 

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ways in which a function can be made wrong, by the names that it uses and not by the text of its lines.
+
+Names are those of variables, attributes and functions; underscores at their beginning do not count. Where one name is
+not enough to tell two places apart, several stand side by side: "ballot promised". Asserts are left as they are.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Iterator
+from typing import Final
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+SIMPLE: Final = ast.Expr | ast.Assign | ast.AugAssign | ast.AnnAssign | ast.Delete | ast.Raise
+
+
+def skips(function: Function, names: str) -> int:
+    """Leaves out each call, assignment, deletion and raise in which these names stand."""
+    statements = [node for node in _nodes(function) if isinstance(node, SIMPLE) and _uses(node, names)]
+    return _replace(function, statements, ast.Pass)
+
+
+def true(function: Function, names: str) -> int:
+    """Takes each check in which these names stand to be true."""
+    return _replace(function, _checks(function, names), lambda: ast.Constant(value=True))
+
+
+def false(function: Function, names: str) -> int:
+    """Takes each check in which these names stand to be false."""
+    return _replace(function, _checks(function, names), lambda: ast.Constant(value=False))
+
+
+def confuses(function: Function, names: str) -> int:
+    """Given "durable with last", reads the second wherever it should read the first."""
+    right, wrong = names.split(" with ")
+    places = 0
+    for node in _nodes(function):
+        if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Load) and _name(node) == right:
+            setattr(node, "id" if isinstance(node, ast.Name) else "attr", wrong)
+            places += 1
+    return places
+
+
+def returns(function: Function, expression: str) -> int:
+    """Does nothing, and returns this."""
+    function.body = [ast.Return(ast.parse(expression, mode="eval").body)]
+    return 1
+
+
+FAULTS: Final[dict[str, Callable[[Function, str], int]]] = {
+    fault.__name__: fault for fault in (skips, true, false, confuses, returns)
+}
+"""Each changes the function, and says in how many places."""
+
+
+def _nodes(node: ast.AST) -> Iterator[ast.AST]:
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.Assert):
+            yield child
+            yield from _nodes(child)
+
+
+def _name(node: ast.Name | ast.Attribute) -> str:
+    return (node.id if isinstance(node, ast.Name) else node.attr).lstrip("_")
+
+
+def _uses(node: ast.AST, names: str) -> bool:
+    return set(names.split()) <= {_name(one) for one in ast.walk(node) if isinstance(one, ast.Name | ast.Attribute)}
+
+
+def _checks(function: Function, names: str) -> list[ast.AST]:
+    """The smallest comparisons, conditions and operands of `and`, `or` and `not` in which the names stand."""
+    checks: list[ast.AST] = []
+    for node in _nodes(function):
+        match node:
+            case ast.Compare():
+                checks.append(node)
+            case ast.If(test=test) | ast.IfExp(test=test) | ast.While(test=test) | ast.UnaryOp(ast.Not(), test):
+                checks.append(test)
+            case ast.BoolOp(values=tests) | ast.comprehension(ifs=tests):
+                checks += tests
+    fitting = [check for check in dict.fromkeys(checks) if _uses(check, names)]
+    return [check for check in fitting if not any(inner in fitting for inner in _nodes(check))]
+
+
+def _replace(function: Function, places: list[ast.AST], make: Callable[[], ast.AST]) -> int:
+    class Replacing(ast.NodeTransformer):
+        def visit(self, node: ast.AST) -> ast.AST:
+            return ast.copy_location(make(), node) if node in places else self.generic_visit(node)
+
+    Replacing().visit(function)
+    return len(places)
