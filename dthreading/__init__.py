@@ -7,6 +7,7 @@ A map of the package, in the order in which a call goes through it:
 
     primitives   Lock RLock Condition | Semaphore BoundedSemaphore Event Barrier: what users call, as proxies
     queue        Queue LifoQueue PriorityQueue SimpleQueue (`import dthreading.queue as queue`)
+    kinds        the table of all these
     connection   how a call travels: the process's one client, its thread, its connection to a replica
     session      the session with the group, without I/O: calls, leases, what becomes of either
     wire         the words both sides know
@@ -73,17 +74,10 @@ if TYPE_CHECKING:
     from typing import Any
 
     from dthreading.config import configure
-    from dthreading.primitives.mirrored import (
-        Barrier,
-        BoundedSemaphore,
-        Condition,
-        Event,
-        Lock,
-        PrivateNameWarning,
-        RLock,
-        Semaphore,
-        delete,
-    )
+    from dthreading.primitives.conditions import Condition
+    from dthreading.primitives.locks import Lock, RLock
+    from dthreading.primitives.mirrored import PrivateNameWarning, delete
+    from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
 
     if sys.version_info >= (3, 12):
         from threading import setprofile_all_threads as setprofile_all_threads
@@ -137,27 +131,31 @@ __all__ = [
     "settrace",
     "stack_size",
 ]
+
+_LATE = frozenset(__all__) - {*globals(), "excepthook"}
+"""Our names that are not imported above. All primitives are loaded when the first is asked for. That is before there is
+any lock, so no signal handler and no finalizer can have one that waits for the rest."""
+
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
-
-
-_MIRRORED = frozenset({
-    "Barrier", "BoundedSemaphore", "Condition", "Event", "Lock", "PrivateNameWarning", "RLock", "Semaphore", "delete",
-})  # fmt: skip
-"""What is imported when the first of it is asked for, with all that a call needs. That is before there is any lock, so
-no signal handler and no finalizer can have one that waits for the rest."""
 
 _PARTS = frozenset({"config", "naming", "primitives", "projects", "proxy", "session"})
 """Modules that are found here without being imported by name."""
+
+
+def _load(name: str) -> Any:
+    if name == "configure":
+        return _importlib.import_module(f"{__name__}.config").configure
+    mirrored = _importlib.import_module(f"{__name__}.primitives.mirrored")
+    kind = _importlib.import_module(f"{__name__}.kinds").KINDS.get(name)
+    return getattr(mirrored, name) if kind is None else kind.load()
 
 
 class _Module(_types.ModuleType):
     """The module itself: what is not ours is looked up in `threading` at each use, and its hook is set there."""
 
     def __getattr__(self, name: str) -> Any:
-        if name in _MIRRORED or name == "configure":
-            part = "config" if name == "configure" else "primitives.mirrored"
-            home = _importlib.import_module(f"{self.__name__}.{part}")
-            value = self.__dict__[name] = getattr(home, name)
+        if name in _LATE:
+            value = globals()[name] = _load(name)
             return value
         if name in _PARTS:
             return _importlib.import_module(f"{self.__name__}.{name}")

@@ -69,6 +69,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "replicas": ("replicas", "dthreading.wire", "dthreading.errors"),
     "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it
     "dthreading.errors": (),
+    "dthreading.kinds": (),
     "dthreading.wire": ("dthreading.wire", "dthreading.errors"),
     "dthreading.test_files": (),
     "dthreading.test_runs": ("dthreading.test_files", "dthreading.wire"),
@@ -82,7 +83,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "dthreading.primitives": (
         "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.config",
-        "dthreading.projects", "dthreading.wire", "dthreading.errors",
+        "dthreading.projects", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
     ),
     "dthreading.objects": (
         "dthreading.objects", "dthreading.primitives", "dthreading.connection", "dthreading.session",
@@ -93,11 +94,11 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "dthreading.asyncio": (
         "dthreading.asyncio", "dthreading.queue", "dthreading.primitives", "dthreading.connection",
-        "dthreading.session", "dthreading.wire", "dthreading.errors",
+        "dthreading.session", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
     ),
     "dthreading.commands": (
         "=dthreading", "dthreading.commands", "dthreading.connection", "dthreading.config", "dthreading.projects",
-        "dthreading.session", "dthreading.wire", "dthreading.errors",
+        "dthreading.session", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
     ),
     "dthreading": ("dthreading",),
 }  # fmt: skip

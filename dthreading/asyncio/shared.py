@@ -24,7 +24,8 @@ from dthreading.asyncio.takes import Take, Takes, new_ticket, task_token
 from dthreading.connection import loops, runtime
 from dthreading.connection.telling import logger
 from dthreading.errors import LockLost
-from dthreading.primitives import mirrored, parcels
+from dthreading.kinds import KINDS
+from dthreading.primitives import parcels
 from dthreading.primitives.records import record_of
 from dthreading.primitives.signals import CHANGE_IN_TURN
 from dthreading.primitives.simple_queue import read_item
@@ -435,24 +436,24 @@ class Queue(Shared):
 
 # --- how an object gets these methods -------------------------------------------------------------------------------
 
-_KINDS: Final[dict[str, tuple[type[Shared], Any]]] = {
-    "Lock": (Lock, mirrored.Lock),
-    "RLock": (Lock, mirrored.RLock),
-    "Condition": (Condition, mirrored.Condition),
-    "Semaphore": (Semaphore, mirrored.Semaphore),
-    "BoundedSemaphore": (Semaphore, mirrored.BoundedSemaphore),
-    "Event": (Event, mirrored.Event),
-    "Barrier": (Barrier, mirrored.Barrier),
-    "Queue": (Queue, queue.Queue),
-    "LifoQueue": (Queue, queue.LifoQueue),
-    "PriorityQueue": (Queue, queue.PriorityQueue),
+_METHODS: Final[dict[str, type[Shared]]] = {
+    "Lock": Lock,
+    "RLock": Lock,
+    "Condition": Condition,
+    "Semaphore": Semaphore,
+    "BoundedSemaphore": Semaphore,
+    "Event": Event,
+    "Barrier": Barrier,
+    "Queue": Queue,
+    "LifoQueue": Queue,
+    "PriorityQueue": Queue,
 }
-"""Of each kind: its methods for coroutines, and the class that threads have."""
+"""Of each kind that coroutines have."""
 
 
 def proxy_for(kind: str, named: Name, *arguments: Any, **options: Any) -> Any:
     """What a thread has that makes the object with these arguments."""
-    cls = _KINDS[kind][1]
+    cls = KINDS[kind].load()
     if kind == "Condition":  # whose constructor would name the lock, too
         proxy = cls._proxy_called(named)
         (proxy._lock,) = arguments
@@ -474,7 +475,7 @@ def become(made: Any, proxy: Any) -> None:
 def _shared_class(cls: type[Any]) -> type[Any]:
     """What objects of `cls` are when shared. A user's methods stay in front, so that `super()` leads here."""
     ours: Any = next(base for base in cls.__mro__ if "_proxy_kind" in vars(base))
-    methods = _KINDS[ours._proxy_kind][0]
+    methods = _METHODS[ours._proxy_kind]
     own = [name for name in ("_get", "_put") if getattr(cls, name, None) is not getattr(ours, name, None)]
     if own:
         raise TypeError(

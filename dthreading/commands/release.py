@@ -10,14 +10,14 @@ from dthreading.commands.finding import add_name, described, find_one, have_done
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings
+from dthreading.kinds import Family, kinds_of
 
 __all__ = ["add_parser"]
 
 ABOUT: Final = "take a lock from a program that does not give it back, or with --session all that a program has"
 
-LOCKS: Final = frozenset({"Lock", "RLock"})
-"""What has one holder, who is known by his fence. Nobody could tell a permit that was given back from one that is given
-back once more."""
+LOCKS: Final = kinds_of(Family.LOCK)
+"""A hold is known by its fence. Nobody could tell a permit that was given back from one that is given back again."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:

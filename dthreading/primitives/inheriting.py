@@ -27,14 +27,16 @@ from typing import Final
 from dthreading import config
 from dthreading.connection import embedded, runtime
 from dthreading.connection.telling import logger
+from dthreading.kinds import Family, kinds_of
 from dthreading.primitives import home
 from dthreading.primitives.lifetimes import travelling
-from dthreading.primitives.ownable import Ownable
 from dthreading.primitives.proxy import Proxy, private
 from dthreading.session.calls import WAIT_EVENT
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["install"]
+
+_LOCKS: Final = kinds_of(Family.LOCK)
 
 
 def _before_fork() -> None:
@@ -47,7 +49,7 @@ def _before_fork() -> None:
     unused = [
         proxy
         for proxy in alive
-        if not proxy._proxy_target.known and not isinstance(proxy, Ownable) and _is_settled(proxy)
+        if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _is_settled(proxy)
     ]
     if not unused:
         return

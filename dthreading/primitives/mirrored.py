@@ -1,26 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `dthreading` has of its own beside `threading`, with all that a call needs, and ready for forks.
+"""Loads all primitives, with all that a call needs, and makes them ready for forks.
 
-The package imports it when the first of these names is asked for; so does whatever else makes proxies.
+The package imports it when the first of them is asked for; so does whatever else makes proxies.
 """
 
 from dthreading.primitives import home_conditions, home_signals, inheriting  # noqa: F401 - private objects' classes
 from dthreading.primitives.complaints import PrivateNameWarning
-from dthreading.primitives.conditions import Condition
 from dthreading.primitives.lifetimes import delete
-from dthreading.primitives.locks import Lock, RLock
-from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
 
-__all__ = [
-    "Barrier",
-    "BoundedSemaphore",
-    "Condition",
-    "Event",
-    "Lock",
-    "PrivateNameWarning",
-    "RLock",
-    "Semaphore",
-    "delete",
-]
+__all__ = ["PrivateNameWarning", "delete"]
 
 inheriting.install()

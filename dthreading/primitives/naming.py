@@ -21,6 +21,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
+from dthreading.kinds import Family, kinds_of
 from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
 from dthreading.wire.folders import is_installed
@@ -108,7 +109,7 @@ _private: Final[dict[tuple[int, int], CodeType]] = {}
 
 _looks: Final[dict[tuple[int, int], int]] = {}
 
-_LOCKS: Final = frozenset({"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore"})
+_LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
 
 
 def private_site(depth: int, kind: str) -> Site | None:

@@ -16,7 +16,6 @@ from dthreading.wire.messages import Lifetime
 from replicas.machine.sessions import label_of
 from replicas.machine.state import State
 from replicas.objects.base import Replicated
-from replicas.objects.lock import Ownable
 
 __all__ = ["QUESTIONS"]
 
@@ -56,7 +55,6 @@ def _object(state: State, known: Replicated) -> dict[str, Any]:
         }
         for waiter in islice(known.standing(), WAITERS_MAX)
     ]
-    granted = {"fence": known.fence} if isinstance(known, Ownable) else {}
     return {
         "kind": known.kind,
         "namespace": known.namespace,
@@ -64,8 +62,8 @@ def _object(state: State, known: Replicated) -> dict[str, Any]:
         "lifetime": Lifetime(known.lifetime).name.lower(),
         "attached": known.attached,
         "holders": [
-            {"session": session, "label": _label(state, session), **granted}
-            for session in islice(known.holders(), WAITERS_MAX)
+            holder | {"label": _label(state, holder["session"])}
+            for holder in islice(known.shown_holders(), WAITERS_MAX)
         ],
         "waiting": sum(map(len, known.queues)),
         "waiters": waiters,

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated objects, by the name that an Attach calls them.
 
-`base.py` is the door, `waiting.py` the one wait queue; every other file is one primitive or a part of one.
+`base.py` is the door, `waiting.py` the one wait queue; every other file is one primitive or a part of one. A class
+says all that the replicas know of its kind, and is listed here alone.
 """
 
 from __future__ import annotations
@@ -13,12 +14,11 @@ from replicas.objects.base import Replicated
 from replicas.objects.condition import Condition
 from replicas.objects.custom import Custom
 from replicas.objects.event import Event
-from replicas.objects.limits import CLASSES_SINCE
 from replicas.objects.lock import Lock, RLock
 from replicas.objects.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
 from replicas.objects.semaphore import BoundedSemaphore, Semaphore
 
-__all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES", "SINCE"]
+__all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]
 
 _CLASSES: Final[tuple[type[Replicated], ...]] = (
     Lock, RLock, Condition, Semaphore, BoundedSemaphore, Event, Barrier,
@@ -26,9 +26,6 @@ _CLASSES: Final[tuple[type[Replicated], ...]] = (
 )  # fmt: skip
 
 KINDS: Final = {cls.kind: cls for cls in _CLASSES}
-
-SINCE: Final = {Custom.kind: CLASSES_SINCE}
-"""From which machine version on a kind is known, where it was not always."""
 
 OPERATION_NAMES: Final = frozenset(name for cls in _CLASSES for name in cls.operations)
 """Every name that any object can be called by."""

@@ -43,6 +43,7 @@ from typing import (
     Any,
     ClassVar,
     Final,
+    NamedTuple,
     Protocol,
     TypeVar,
     Union,
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
     from replicas.objects.catalogue import Catalogue
     from replicas.objects.limits import Limits
 
-__all__ = ["PARKED", "Caller", "Host", "Operation", "Refused", "Replicated", "operation"]
+__all__ = ["PARKED", "Caller", "Host", "Operation", "Refused", "Release", "Replicated", "operation"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -94,10 +95,10 @@ class _Parked:
 
 
 PARKED: Final = _Parked()
+"""What an operation returns whose answer comes later."""
 
 FITTING_MAX: Final = 64
 """Of one operation, so many combinations of types are remembered to fit; those of our own clients are a handful."""
-"""What an operation returns whose answer comes later."""
 
 
 class Host(Protocol):
@@ -268,6 +269,15 @@ def _operation_of(name: str, function: Callable[..., Any]) -> Operation:
     )
 
 
+class Release(NamedTuple):
+    """The call by which a session ends its hold with that fence."""
+
+    session: int
+    fence: int
+    operation: str
+    arguments: tuple[Any, ...]
+
+
 class Caller:
     """One call while its operation runs. Not to be kept: what waits is the `Waiter` that `park` makes."""
 
@@ -293,6 +303,10 @@ class Replicated:
 
     kind: ClassVar[str]
     """What `Attach.kind` calls it."""
+    since: ClassVar[int] = 0
+    """The machine version that has brought this kind, if it was not always there."""
+    excludes: ClassVar[bool] = False
+    """Whether its holders keep others out, and hear that they are lost when their sessions end."""
     operations: ClassVar[dict[str, Operation]] = {}
     stored: Mapping[int, int] = {}
     """The bytes that it has added to `usage`, by the session that has put them."""
@@ -395,6 +409,14 @@ class Replicated:
     def holders(self) -> Iterable[int]:
         """The sessions with a stake here, each once, in a fixed order."""
         return ()
+
+    def shown_holders(self) -> Iterable[dict[str, Any]]:
+        """Each holder as a person who asks should see it: its "session", and the "fence" of a hold that has one."""
+        return ({"session": session} for session in self.holders())
+
+    def releases(self, fence: int) -> list[Release]:  # noqa: ARG002 - of a lock
+        """What its holders would say to end the holds that an operator has seen, when `sight` had that "fence"."""
+        return []
 
     def sight(self) -> dict[str, Any]:
         """What a person who asks should see, besides holders and waiters. Plain values."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Caller, Host, Refused, Release, Replicated, operation
 from replicas.objects.waiting import Waiter, WaitQueue
 
 __all__ = ["Lock", "Ownable", "RLock"]
@@ -19,6 +19,8 @@ __all__ = ["Lock", "Ownable", "RLock"]
 
 class Ownable(Replicated):
     """What Lock and RLock share, and what a Condition needs of either."""
+
+    excludes = True
 
     def __init__(self, host: Host, *arguments: Any) -> None:
         super().__init__(host, *arguments)
@@ -111,6 +113,15 @@ class Ownable(Replicated):
     def holders(self) -> tuple[int, ...]:
         return () if self.owner is None else (self.owner,)
 
+    def shown_holders(self) -> list[dict[str, Any]]:
+        return [{"session": session, "fence": self.fence} for session in self.holders()]
+
+    def releases(self, fence: int) -> list[Release]:
+        return [Release(session, fence, *self._releasing()) for session in self.holders() if fence == self.fence]
+
+    def _releasing(self) -> tuple[str, tuple[Any, ...]]:
+        return "release", (self.fence,)
+
     def is_initial(self) -> bool:
         return self.owner is None
 
@@ -198,6 +209,9 @@ class RLock(Ownable):
 
     def owned_by(self, session: int, thread: int) -> bool:
         return self.owner == session and self.thread == thread
+
+    def _releasing(self) -> tuple[str, tuple[Any, ...]]:
+        return "release_save", (self.thread, self.fence)  # whatever its depth
 
     def _check_owner(self, call: Caller, fence: int | None, thread: int) -> None:
         if not self.owned_by(call.session, thread):

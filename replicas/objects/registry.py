@@ -12,7 +12,7 @@ from typing import Final
 
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
-from replicas.objects import KINDS, SINCE
+from replicas.objects import KINDS
 from replicas.objects.base import Host, Refused, Replicated
 from replicas.objects.usage import NOWHERE, Usage
 
@@ -72,7 +72,7 @@ class Registry:
         """
         if wanted.lifetime not in _LIFETIMES:
             raise Refused("value", f"{wanted.lifetime} is no lifetime")
-        if wanted.kind not in KINDS or SINCE.get(wanted.kind, 0) > self._host.limits.machine_version:
+        if wanted.kind not in KINDS or KINDS[wanted.kind].since > self._host.limits.machine_version:
             raise Refused("type", f"{wanted.kind[:OP_BYTES_MAX]!r} is no kind of object that these replicas know")
         if wanted.lifetime == Lifetime.NAMED and (wanted.namespace, wanted.name) in self.moved:
             wanted = wanted._replace(namespace=self.home(wanted.namespace, wanted.name))

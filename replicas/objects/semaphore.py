@@ -23,6 +23,7 @@ class Semaphore(Replicated):
     """
 
     kind = "Semaphore"
+    excludes = True
 
     def __init__(self, host: Host, *arguments: Any) -> None:
         super().__init__(host, *arguments)

@@ -8,6 +8,7 @@ the former holder's next word about it is refused. Behind it goes an entry that 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
@@ -15,15 +16,14 @@ from dthreading.wire.limits import LABEL_BYTES_MAX
 from dthreading.wire.messages import Answer, Call, Close, Query
 from replicas.machine import commands
 from replicas.machine.core import Effects, Machine
-from replicas.objects.lock import Ownable, RLock
+from replicas.objects.base import Release, Replicated
 
 __all__ = ["QUESTIONS", "Orders", "told"]
 
 QUESTIONS: Final = frozenset({"delete", "release", "end"})
 
 LANE: Final = 2**32
-"""Where replicas speak for a session: no client has as many calls on their way. The fence is the number there, so what
-is said twice is done once."""
+"""Where replicas speak for a session: no client has as many calls on their way."""
 
 
 class Orders:
@@ -48,10 +48,12 @@ class Orders:
                 return [*bodies, commands.codec.encode(commands.Forced(0, namespace, name, 0, by))]
             case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
                 known = machine.registry.find(namespace, name)
-                call = _release(known, fence, machine) if isinstance(known, Ownable) else None
-                owner = known.owner if isinstance(known, Ownable) and known.owner is not None else 0
-                forced = commands.Forced(owner, namespace, name, fence, by)
-                bodies = [] if call is None else [commands.codec.encode(call)]
+                releases = [] if known is None else known.releases(fence)
+                calls = () if known is None else _calls(known, releases, machine)
+                *others, forced = [
+                    commands.Forced(one.session, namespace, name, one.fence, by) for one in releases
+                ] or [commands.Forced(0, namespace, name, fence, by)]
+                bodies = [commands.codec.encode(command) for command in (*calls, *others)]
             case "end", (int(session), str(by)) if _fits(session, by):
                 forced = commands.Forced(session, "", "", 0, by)
                 bodies = [commands.codec.encode(Close(session))]
@@ -92,7 +94,7 @@ def _is_done(forced: commands.Forced, machine: Machine) -> bool:
     if not forced.fence:
         return forced.session not in machine.sessions
     known = machine.registry.find(forced.namespace, forced.name)
-    return not isinstance(known, Ownable) or known.owner is None or known.fence != forced.fence
+    return known is None or not known.releases(forced.fence)
 
 
 def told(forced: commands.Forced, machine: Machine) -> str:
@@ -108,14 +110,13 @@ def told(forced: commands.Forced, machine: Machine) -> str:
     return f"{what} by force{'' if _is_done(forced, machine) else ', in vain'}: {by}"
 
 
-def _release(known: Ownable, fence: int, machine: Machine) -> Call | None:
-    """What its holder would say to end that hold. None: he has it no more, or no way to speak of it."""
-    session = machine.sessions.get(known.owner or 0)
-    if session is None or known.fence != fence:
-        return None
-    handle = next((handle for handle, meaning in session.handles.items() if meaning is known), None)
-    if handle is None:
-        return None
-    if isinstance(known, RLock):  # whatever its depth
-        return Call(session.id, LANE, fence, handle, "release_save", (known.thread, fence), False)
-    return Call(session.id, LANE, fence, handle, "release", (fence,), False)
+def _calls(known: Replicated, releases: list[Release], machine: Machine) -> Iterator[Call]:
+    """Said for the holders: for those of them that still have a handle of it."""
+    numbers: dict[int, int] = {}
+    for holder, fence, operation, arguments in releases:
+        session = machine.sessions[holder]
+        lane = session.lanes.get(LANE)
+        number = numbers[holder] = max(fence, numbers.get(holder, 0 if lane is None else lane.number) + 1)
+        handle = next((handle for handle, meaning in session.handles.items() if meaning is known), None)
+        if handle is not None:
+            yield Call(holder, LANE, number, handle, operation, arguments, False)

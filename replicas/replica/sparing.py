@@ -16,8 +16,6 @@ from dthreading.wire.nonces import is_marked
 from replicas.machine.core import Machine
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
-from replicas.objects.lock import Ownable
-from replicas.objects.semaphore import Semaphore
 
 __all__ = ["LOOK_MS", "SPARED_MS_MAX", "Sparing"]
 
@@ -55,7 +53,7 @@ class Sparing:
         if max(len(self.spared), len(session.stakes) + len(session.waits)) >= SPARED_MAX:
             return False
         objects = [*session.stakes.values()]
-        if now_ms - since_ms >= SPARED_MS_MAX or not any(isinstance(one, Ownable | Semaphore) for one in objects):
+        if now_ms - since_ms >= SPARED_MS_MAX or not any(one.excludes for one in objects):
             return False
         for waiter in session.waits.values():
             assert waiter.queue is not None

@@ -13,7 +13,6 @@ from dthreading.wire.messages import Attach, Call, Query, ToReplica
 from replicas.machine import commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.custom import Custom
 from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.core import Paxos
 from replicas.replica.messages import Ask
@@ -39,7 +38,7 @@ def needs_the_newest(message: ToReplica) -> bool:
         case Call(operation=operation):
             return operation in _NEWER
         case Attach(kind=kind):
-            return kind == Custom.kind
+            return kind in KINDS and KINDS[kind].since > 1
     return isinstance(message, Query) and message.question == "objects.add"
 
 

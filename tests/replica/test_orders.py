@@ -61,6 +61,19 @@ def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
     assert said.count(f"the lock 'x' of 'test' was taken from session {first} (fence {fence}) by force: somebody") == 3
 
 
+def test_an_older_hold_is_taken_from_a_session_after_a_newer_one() -> None:
+    """What is said for a session has numbers that grow, whatever the fences are."""
+    group = Group()
+    leader = group.leader()
+    session, _ = holder(group, leader, HOLDER, "Lock")
+    group.say(leader, HOLDER, wire.Attach(session, 2, "test", "y", "Lock", (), wire.Lifetime.NAMED.value, True))
+    group.say(leader, HOLDER, wire.Call(session, 2, 1, 2, "acquire", (True, 7), False))
+    older, newer = (reply.value for reply in group.replies(HOLDER))
+    group.say(leader, OPERATOR, wire.Query(1, "release", ("test", "y", newer, "somebody")))
+    group.say(leader, OPERATOR, wire.Query(2, "release", ("test", "x", older, "somebody")))
+    assert answers(group) == {1: True, 2: True}
+
+
 @pytest.mark.parametrize(
     "words", [("x",), ("test", "x", 0, "me"), ("test", "x", 2**63, "me"), ("test", "x", 1, "m" * 9999)]
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 from typing import Any, Final
 
+from dthreading.kinds import Family, kinds_of
 from dthreading.primitives.proxy import Proxy
 from dthreading.session import Manner
 from dthreading.session.calls import READ
@@ -17,7 +18,7 @@ __all__ = ["Imports"]
 CALLS_MAX: Final = 1000
 """More would cost each test too much time."""
 
-OWNED: Final = frozenset({"Lock", "RLock", "Condition"})
+OWNED: Final = kinds_of(Family.LOCK, Family.CONDITION)
 """What is taken and given back leaves nothing."""
 
 

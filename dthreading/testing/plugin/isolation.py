@@ -24,6 +24,7 @@ from dthreading import config
 from dthreading.connection import runtime
 from dthreading.connection.client import Client
 from dthreading.errors import DThreadingError
+from dthreading.kinds import Family, kinds_of
 from dthreading.primitives import records
 from dthreading.primitives.holds import Holds
 from dthreading.primitives.proxy import Proxy, private
@@ -50,10 +51,10 @@ KEPT: Final = frozenset({"lease", "patience", "on_lost"})
 CERTIFICATES: Final = ("DTHREADING_TLS_CERT", "DTHREADING_TLS_KEY", "DTHREADING_TLS_CA")
 """They are for the project's real group, and would be shown in place of the secret."""
 
-HELD: Final = frozenset({"Lock", "RLock", "Semaphore", "BoundedSemaphore"})
+HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
 """What has to be given back. Who has called a user's object holds nothing."""
 
-QUEUES: Final = frozenset({"Queue", "LifoQueue", "PriorityQueue"})
+QUEUES: Final = kinds_of(Family.QUEUE)
 """Most programs that take an item never say task_done(), and harm nobody: only a queue that redelivers minds."""
 
 

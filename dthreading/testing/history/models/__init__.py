@@ -3,20 +3,16 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Final
 
+from dthreading.kinds import KINDS
 from dthreading.testing.history.models.base import Model
-from dthreading.testing.history.models.locks import Lock, RLock
-from dthreading.testing.history.models.queues import LifoQueue, PriorityQueue, Queue, SimpleQueue
 from dthreading.testing.history.models.replicated import Replicated
-from dthreading.testing.history.models.signals import Barrier, BoundedSemaphore, Event, Semaphore
 
 __all__ = ["MODELS", "Model"]
 
 MODELS: Final[dict[str, type[Model]]] = {
-    model.kind: model
-    for model in (
-        Lock, RLock, Semaphore, BoundedSemaphore, Event, Barrier, Queue, LifoQueue, PriorityQueue, SimpleQueue,
-        Replicated,
-    )
-}  # fmt: skip
+    **{name: getattr(import_module(f"{__name__}.{kind.model}"), name) for name, kind in KINDS.items() if kind.model},
+    Replicated.kind: Replicated,
+}

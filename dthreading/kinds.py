@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The kinds of objects as a client knows them, one row each. Whatever treats kinds differently asks this table.
+
+The replicas' side is the class of the same name in `replicas/objects`. CONTRIBUTING.md says how to add a kind.
+"""
+
+from enum import Enum, auto
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+__all__ = ["KINDS", "Family", "Kind", "kinds_of"]
+
+
+class Family(Enum):
+    """What a caller is given, and so what ends with its session."""
+
+    LOCK = auto()
+    """A hold with a fence. Nothing outlasts the sessions that hold it or wait for it, so a free one need not travel."""
+    CONDITION = auto()
+    """A notification, under the hold of its lock."""
+    SEMAPHORE = auto()
+    """A permit. It comes back, unless the semaphore counts things."""
+    QUEUE = auto()
+    """An item. It comes back if it has not arrived, or if the queue redelivers and its task is not done."""
+    OTHER = auto()
+    """Nothing that has to be given back."""
+
+
+class Kind(NamedTuple):
+    """One row."""
+
+    name: str
+    """On the wire, and of its classes in the modules below."""
+    family: Family
+    module: str
+    """Of the class that users make. Its private objects have the class that names this one as `shared=`."""
+    model: str
+    """The module in `testing.history.models` that says what it does."""
+
+    def load(self) -> Any:
+        """The class that users make."""
+        return getattr(import_module(f"dthreading.{self.module}"), self.name)
+
+
+KINDS: Final = {
+    kind.name: kind
+    for kind in (
+        Kind("Lock", Family.LOCK, "primitives.locks", model="locks"),
+        Kind("RLock", Family.LOCK, "primitives.locks", model="locks"),
+        Kind("Condition", Family.CONDITION, "primitives.conditions", model=""),  # a part of its lock's
+        Kind("Semaphore", Family.SEMAPHORE, "primitives.signals", model="signals"),
+        Kind("BoundedSemaphore", Family.SEMAPHORE, "primitives.signals", model="signals"),
+        Kind("Event", Family.OTHER, "primitives.signals", model="signals"),
+        Kind("Barrier", Family.OTHER, "primitives.signals", model="signals"),
+        Kind("Queue", Family.QUEUE, "queue", model="queues"),
+        Kind("LifoQueue", Family.QUEUE, "queue", model="queues"),
+        Kind("PriorityQueue", Family.QUEUE, "queue", model="queues"),
+        Kind("SimpleQueue", Family.QUEUE, "queue", model="queues"),
+    )
+}
+"""All but "Object", the kind of users' own classes (`dthreading.objects`)."""
+
+
+def kinds_of(*families: Family) -> frozenset[str]:
+    """The names of all in these families."""
+    return frozenset(name for name, kind in KINDS.items() if kind.family in families)
