@@ -132,8 +132,8 @@ def three(terminal: Terminal) -> Terminal:
 
 
 def test_members_come_and_go_as_the_page_says(terminal: Terminal) -> None:
-    """Whoever types the commands of the page, one after the other, has five replicas that are others in the end."""
-    for command, shown in typed("From one replica to three to five, each replaced"):
+    """Whoever types the commands of the page, one after the other, has the members that it shows."""
+    for command, shown in typed("Adding, replacing and removing"):
         said = terminal.type(command)
         if shown:
             assert said.split() == terminal.here("\n".join(shown)).split()

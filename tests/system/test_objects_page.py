@@ -54,8 +54,6 @@ def test_a_program_runs_in_two_processes(name: str, home: Path, tmp_path: Path) 
     assert [program.returncode for program in both] == [0, 0], lines
     if name == "jobs.py":
         assert sorted(lines) == sorted([f"done: picture {number}" for number in range(3)] * 2)
-    elif name == "seats.py":
-        assert len({line for line in lines if line.startswith("booked:")}) == 5
     else:
         assert sorted(lines) == ["leads with fence 1", "leads with fence 2"]
 
