@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from replicas.objects.catalogue import Catalogue
     from replicas.objects.limits import Limits
 
-__all__ = ["PARKED", "Caller", "Host", "Operation", "Refused", "Release", "Replicated", "operation"]
+__all__ = ["PARKED", "Blockers", "Caller", "Host", "Operation", "Refused", "Release", "Replicated", "operation"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -298,6 +298,17 @@ class Caller:
         return PARKED
 
 
+class Blockers(NamedTuple):
+    """Whom a waiter waits for: what deadlocks are found by. Nobody, where anybody may let it go on."""
+
+    threads: tuple[tuple[int, int], ...] = ()
+    """(session, thread) of each that has to go on first: it holds the object, or stands ahead in its line."""
+    takers: Mapping[int, int] | None = None
+    """Instead of those: by session, how many it has taken. Which of its threads have them only its client knows."""
+    one_will_do: bool = False
+    """Whether it is enough that one of the takers goes on."""
+
+
 class Replicated:
     """An object of the replicated state. See the module's docstring for how to write one."""
 
@@ -417,6 +428,10 @@ class Replicated:
     def releases(self, fence: int) -> list[Release]:  # noqa: ARG002 - of a lock
         """What its holders would say to end the holds that an operator has seen, when `sight` had that "fence"."""
         return []
+
+    def blockers(self, waiter: Waiter) -> Blockers:  # noqa: ARG002 - for those that know
+        """Of a waiter in one of its queues. Asked by no call, and changes nothing."""
+        return Blockers()
 
     def sight(self) -> dict[str, Any]:
         """What a person who asks should see, besides holders and waiters. Plain values."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
 from replicas.objects.lock import Ownable
 from replicas.objects.waiting import Waiter, WaitQueue
 
@@ -128,6 +128,10 @@ class Condition(Replicated):
 
     def holders(self) -> tuple[int, ...]:
         return tuple(self.unheard)
+
+    def blockers(self, waiter: Waiter) -> Blockers:
+        lock = self.host.numbered(waiter.payload[2])  # notified or not, it needs that back
+        return Blockers() if lock is None else lock.blockers(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
         if waiter.queue is self.waiting:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Caller, Host, Refused, Release, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Host, Refused, Release, Replicated, operation
 from replicas.objects.waiting import Waiter, WaitQueue
 
 __all__ = ["Lock", "Ownable", "RLock"]
@@ -121,6 +121,9 @@ class Ownable(Replicated):
 
     def _releasing(self) -> tuple[str, tuple[Any, ...]]:
         return "release", (self.fence,)
+
+    def blockers(self, waiter: Waiter) -> Blockers:
+        return Blockers(() if self.owner is None else ((self.owner, self.thread),))
 
     def is_initial(self) -> bool:
         return self.owner is None

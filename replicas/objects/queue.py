@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final, cast
 
 from dthreading.wire.limits import NESTING_MAX
 from dthreading.wire.vouchers import is_voucher
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
 from replicas.objects.deliveries import COUNT, FORGET, KEEP, Deliveries
 from replicas.objects.parcels import Parcels
 from replicas.objects.stores import Entry, Fifo, Lifo, Sorted, Store
@@ -445,6 +445,13 @@ class Queue(SimpleQueue):
             Replicated.withdrawn(self, waiter)
         else:
             super().withdrawn(waiter)
+
+    def blockers(self, waiter: Waiter) -> Blockers:
+        if waiter.queue is not self.joiners:
+            return Blockers()
+        takers = {session: taker.count + len(taker.items) for session, taker in self.deliveries.takers.items()}
+        # Fewer are unfinished where others than the takers say that they are done.
+        return Blockers(takers=takers if sum(takers.values()) + len(self.store) <= self.unfinished else None)
 
     def is_initial(self) -> bool:
         return super().is_initial() and self.maxsize == self.arguments[0]

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
-from replicas.objects.waiting import WaitQueue
+from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
+from replicas.objects.waiting import Waiter, WaitQueue
 
 __all__ = ["BoundedSemaphore", "Semaphore"]
 
@@ -117,6 +117,9 @@ class Semaphore(Replicated):
 
     def holders(self) -> tuple[int, ...]:
         return tuple(self.taken)
+
+    def blockers(self, waiter: Waiter) -> Blockers:
+        return Blockers(takers=self.taken, one_will_do=True)
 
     def is_initial(self) -> bool:
         return self.available == self.arguments[0] and not self.taken

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A deadlock as people are shown it: what a replica's status has under "deadlocks", and that in words."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["ShownDeadlock", "ShownWait", "in_words"]
+
+
+class ShownWait(TypedDict):
+    """One thread or task in it. All its texts are empty for who has no right to them."""
+
+    session: int
+    label: str
+    thread: int
+    operation: str
+    kind: str
+    namespace: str
+    name: str
+    """Of the object that it waits at."""
+    places: list[str]
+    """Where it stands, as "file:line", innermost first."""
+    waits_for: list[int]
+    """Those that keep it waiting, by their index among the waits."""
+
+
+class ShownDeadlock(TypedDict):
+    """Threads and tasks that wait for each other."""
+
+    size: int
+    """How many; of a large one only the first are listed."""
+    waits: list[ShownWait]
+
+
+def in_words(deadlock: ShownDeadlock) -> Iterator[str]:
+    """Line by line; those of its threads and tasks have letters."""
+    size, waits = deadlock["size"], deadlock["waits"]
+    yield "a thread or task waits for itself" if size == 1 else f"{size} threads or tasks wait for each other"
+    for index, wait in enumerate(waits):
+        others = " and ".join(map(_letter, wait["waits_for"])) or "one that is not listed"
+        if not wait["operation"]:
+            yield f"{_letter(index)} one of another namespace waits for {others}"
+            continue
+        where = f"{wait['operation']} of {wait['name']!r}"
+        yield f"{_letter(index)} {_printable(wait['label'])} (session {wait['session']}) waits in {where} for {others}"
+        if wait["places"]:
+            yield f"    at {_printable(', called from '.join(wait['places']))}"
+    if size > len(waits):
+        yield f"and {size - len(waits)} more"
+
+
+def _letter(index: int) -> str:
+    return f"({chr(ord('a') + index)})"
+
+
+def _printable(text: str) -> str:
+    """What one program says of itself begins no line in the log of another."""
+    return text if text.isprintable() else repr(text)
