@@ -5,7 +5,7 @@ The manual came with the package: `dthreading docs`, typed in a shell, says wher
 
 A map of the package, in the order in which a call goes through it:
 
-    primitives   Lock RLock Condition | Semaphore BoundedSemaphore Event Barrier: what users call, as proxies
+    primitives   Lock RLock ReadWriteLock Condition | Semaphore BoundedSemaphore Event Barrier: what users call
     queue        Queue LifoQueue PriorityQueue SimpleQueue (`import dthreading.queue as queue`)
     kinds        the table of all these
     connection   how a call travels: the process's one client, its thread, its connection to a replica
@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from dthreading.primitives.conditions import Condition
     from dthreading.primitives.locks import Lock, RLock
     from dthreading.primitives.mirrored import PrivateNameWarning, delete
+    from dthreading.primitives.read_write_lock import ReadWriteLock
     from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
 
     if sys.version_info >= (3, 12):
@@ -109,6 +110,7 @@ __all__ = [
     "PrivateNameWarning",
     "ProtocolError",
     "RLock",
+    "ReadWriteLock",
     "Semaphore",
     "TasksLost",
     "Thread",

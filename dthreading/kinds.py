@@ -47,6 +47,7 @@ KINDS: Final = {
     for kind in (
         Kind("Lock", Family.LOCK, "primitives.locks", model="locks"),
         Kind("RLock", Family.LOCK, "primitives.locks", model="locks"),
+        Kind("ReadWriteLock", Family.LOCK, "primitives.read_write_lock", model="read_write_lock"),
         Kind("Condition", Family.CONDITION, "primitives.conditions", model=""),  # a part of its lock's
         Kind("Semaphore", Family.SEMAPHORE, "primitives.signals", model="signals"),
         Kind("BoundedSemaphore", Family.SEMAPHORE, "primitives.signals", model="signals"),

@@ -47,11 +47,11 @@ def _release(settings: Settings, arguments: argparse.Namespace) -> int:
         return refuse(f"{described(known)} is no lock: --session takes from a program all that it has")
     if not known["holders"]:
         return refuse(f"{described(known)} is held by nobody")
-    (holder,) = known["holders"]
+    holders = " and ".join(map(who, known["holders"]))
     if not arguments.force:
-        return refuse(f"{described(known)} is held by {who(holder)}; --force takes it away")
+        return refuse(f"{described(known)} is held by {holders}; --force takes it away")
     order = ("release", known["namespace"], known["name"], known["fence"])
-    return _take(settings, arguments, answer["asked"], f"{described(known)} from {who(holder)}", holder, *order)
+    return _take(settings, arguments, answer["asked"], f"{described(known)} from {holders}", known["holders"], *order)
 
 
 def _end(settings: Settings, arguments: argparse.Namespace) -> int:
@@ -66,18 +66,18 @@ def _end(settings: Settings, arguments: argparse.Namespace) -> int:
     if not arguments.force:
         return refuse(f"{who(party)} has {has}; --force ends it")
     order = ("end", arguments.session)
-    return _take(settings, arguments, answer["asked"], f"{has} from {who(party)}", party, *order)
+    return _take(settings, arguments, answer["asked"], f"{has} from {who(party)}", [party], *order)
 
 
 def _take(
-    settings: Settings, arguments: argparse.Namespace, server: str, what: str, party: dict[str, Any], *order: Any
+    settings: Settings, arguments: argparse.Namespace, server: str, what: str, parties: list[Any], *order: Any
 ) -> int:
-    """Has it taken from him, and says so."""
+    """Has it taken from them, and says so."""
     undone = f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})"
     if code := have_done(settings, server, "done", *order, signature(), undone=undone):
         return code
     if arguments.json:
-        print_json({"taken_from": party})
+        print_json({"taken_from": parties[0]} | ({"also_from": parties[1:]} if parties[1:] else {}))
     else:
         say(harmless(f"took {what}"))
     return 0

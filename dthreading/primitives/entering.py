@@ -16,15 +16,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-__all__ = ["STRIKES_MAX", "Entered"]
+__all__ = ["STRIKES_MAX", "Entered", "WithBlock"]
 
 
 STRIKES_MAX: Final = 1000
 """More often than that nobody presses Ctrl-C within a lease: what strikes so often will not stop."""
 
 
-class Entered(Proxy):
-    """A proxy that is a context manager: acquired on entry, released on exit."""
+class WithBlock:
+    """A context manager: acquired on entry, released on exit."""
 
     __slots__ = ()
 
@@ -34,6 +34,10 @@ class Entered(Proxy):
 
     def release(self) -> None:
         """Give it back."""
+        raise NotImplementedError
+
+    def _for_log(self) -> object:
+        """What stands for it in a log line, without a call."""
         raise NotImplementedError
 
     def _check_entered(self) -> object:
@@ -47,7 +51,7 @@ class Entered(Proxy):
         try:
             (self.release if release is None else release)()
         except Exception:
-            logger.warning("%r could not be given back after an interrupt", self._proxy_target, exc_info=True)
+            logger.warning("%r could not be given back after an interrupt", self._for_log(), exc_info=True)
 
     def __enter__(self) -> bool:
         entered = False
@@ -72,7 +76,16 @@ class Entered(Proxy):
         except Exception:
             if kind is None:
                 raise
-            logger.warning("%r was not released properly after an error in its body", self._proxy_target, exc_info=True)
+            logger.warning("%r was not released properly after an error in its body", self._for_log(), exc_info=True)
         except BaseException:
             self._struck(before)
             raise
+
+
+class Entered(WithBlock, Proxy):
+    """A proxy that is one."""
+
+    __slots__ = ()
+
+    def _for_log(self) -> object:
+        return self._proxy_target

@@ -67,7 +67,7 @@ class AtHome(Proxy, metaclass=HomeClass):
         if shared is not None:
             shared._home_shared = shared  # for calls that are under way when it moves
             own = [name for name in dir(shared) if getattr(cls, name, None) is not getattr(shared, name, None)]
-            cls._home_methods = operator.attrgetter(*(name for name in own if not name.startswith("_")))
+            cls._home_methods = operator.attrgetter("__init__", *(name for name in own if not name.startswith("_")))
             cls._home_replaces = cls._home_methods(shared)
             at_home[shared] = cls
             for name in ("__module__", "__name__", "__qualname__", "__doc__"):

@@ -4,7 +4,12 @@
 The package imports it when the first of them is asked for; so does whatever else makes proxies.
 """
 
-from dthreading.primitives import home_conditions, home_signals, inheriting  # noqa: F401 - private objects' classes
+from dthreading.primitives import (  # noqa: F401 - private objects' classes
+    home_conditions,
+    home_read_write_lock,
+    home_signals,
+    inheriting,
+)
 from dthreading.primitives.complaints import PrivateNameWarning
 from dthreading.primitives.lifetimes import delete
 

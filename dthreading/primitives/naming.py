@@ -21,7 +21,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
-from dthreading.kinds import Family, kinds_of
+from dthreading.kinds import KINDS, Family, kinds_of
 from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
 from dthreading.wire.folders import is_installed
@@ -34,9 +34,6 @@ __all__ = ["Name", "PrivateNameWarning", "Site", "check", "mint", "name_at", "na
 
 _PRIVATE_MARK: Final = "~"
 """Stands between the place where a private object was made, which is for people, and its unique part."""
-
-_MODULES: Final = ("conditions", "misplaced", "ownable", "signals", "simple_queue")
-"""Those beside this one whose functions stand between a constructor and its caller."""
 
 _CO_OPTIMIZED: Final = 0x1
 """Of `code.co_flags`: the body of a function. Bodies of modules and classes go without."""
@@ -257,7 +254,11 @@ def mint(hint: str, unique: str = "") -> str:
 
 # --- where the constructor was called ------------------------------------------------------------------------------
 
-_CONSTRUCTING: Final = frozenset({"dthreading.queue", *(f"{__package__}.{name}" for name in _MODULES)})
+_CONSTRUCTING: Final = frozenset(
+    f"dthreading.{module}"
+    for module in ("primitives.misplaced", "primitives.ownable", *(kind.module for kind in KINDS.values()))
+)
+"""The modules whose functions stand between a constructor and its caller."""
 
 
 def _calling_frame(instance: object) -> FrameType | None:

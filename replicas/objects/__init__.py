@@ -16,12 +16,13 @@ from replicas.objects.custom import Custom
 from replicas.objects.event import Event
 from replicas.objects.lock import Lock, RLock
 from replicas.objects.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
+from replicas.objects.read_write_lock import ReadWriteLock
 from replicas.objects.semaphore import BoundedSemaphore, Semaphore
 
 __all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]
 
 _CLASSES: Final[tuple[type[Replicated], ...]] = (
-    Lock, RLock, Condition, Semaphore, BoundedSemaphore, Event, Barrier,
+    Lock, RLock, ReadWriteLock, Condition, Semaphore, BoundedSemaphore, Event, Barrier,
     Queue, LifoQueue, PriorityQueue, SimpleQueue, Custom,
 )  # fmt: skip
 

@@ -34,6 +34,7 @@ SIMULATIONS: Final = {
     "members": ("members",),
     "classes": ("classes",),
     "coroutines": ("coroutines",),
+    "read_write": ("read-write",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no world has name servers

@@ -103,6 +103,12 @@ def _coroutines() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.COROUTINES)
 
 
+def _read_write() -> Callable[[int], Any]:
+    """Those in which threads share a ReadWriteLock."""
+    running = importlib.import_module("tests.sim.running")
+    return lambda seed: running.run_group(seed, running.READ_WRITE)
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.sim.directory").Directory
     return lambda seed: directory(seed).run()
@@ -117,6 +123,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "guests": _guests,
     "programs": _programs,
     "coroutines": _coroutines,
+    "read-write": _read_write,
 }
 
 

@@ -101,6 +101,7 @@ class Plan(NamedTuple):
     programs: bool = False
     """Its clients run programs as users write them (see programs_world.py)."""
     coroutines: bool = False
+    read_write: bool = False
     """And those are of asyncio (see coroutines_world.py)."""
 
     def without(self, names: Collection[str]) -> Plan:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.sim import coroutines_world, mishaps, wishes, workloads
+from tests.sim import coroutines_world, mishaps, read_write_world, wishes, workloads
 from tests.sim.classes import VERSIONS
 from tests.sim.classes_world import ClassesWorld
 from tests.sim.guarded_world import GuardedWorld
@@ -41,9 +41,13 @@ class Options(NamedTuple):
     """Worlds in which programs run; of the others only `without` is for them."""
     coroutines: bool = False
     """The same for programs of asyncio."""
+    read_write: bool = False
+    """The same for those with a ReadWriteLock."""
 
     def plan(self, seed: int) -> Plan:
         """The world of a seed."""
+        if self.read_write:
+            return read_write_world.plan_of(seed).without(self.without)
         if self.coroutines:
             return coroutines_world.plan_of(seed).without(self.without)
         if self.programs:
@@ -60,7 +64,7 @@ class Options(NamedTuple):
     def command(self, seed: int) -> str:
         """What to type to see this world again."""
         what = "coroutines" if self.coroutines else "programs" if self.programs else "group"
-        words = [f"python -m tests.sim.replay {what} {seed}"]
+        words = [f"python -m tests.sim.replay {'read-write' if self.read_write else what} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
         words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != TROUBLE_US / 1e6 else []
@@ -72,10 +76,13 @@ class Options(NamedTuple):
 DRAWN = Options()
 PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
+READ_WRITE = Options(read_write=True)
 
 
 def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
     """The world of that plan, of the kind that it needs."""
+    if plan.read_write:
+        return read_write_world.ReadWriteWorld(plan, story)
     if plan.coroutines:
         return coroutines_world.CoroutinesWorld(plan, story)
     if plan.programs:

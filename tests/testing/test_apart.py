@@ -92,6 +92,7 @@ import subprocess, sys
 
 lock, permits = dthreading.Lock(name="lock"), dthreading.Semaphore(2, name="permits")
 jobs = dthreading.queue.Queue(name="jobs", redeliver=True)
+prices = dthreading.ReadWriteLock(name="prices")
 children = []
 
 @pytest.fixture(scope="class")
@@ -104,6 +105,7 @@ class TestBesideAFixtureThatHoldsALock:
     @pytest.mark.parametrize("time", range(2))
     def test_forgets(self, time):
         assert lock.acquire(False) and permits.acquire(False) and permits.acquire(False)
+        assert prices.writer.acquire(False) and prices.reader.acquire(False)
         deep = dthreading.RLock(name="deep")
         thread = threading.Thread(target=lambda: deep.acquire() and deep.acquire())
         thread.start()
@@ -116,7 +118,7 @@ class TestBesideAFixtureThatHoldsALock:
 
     def test_finds_all_free(self):
         assert dthreading.Lock(name="of the fixture").locked()
-        with lock, permits, permits, dthreading.RLock(name="deep"):
+        with lock, permits, permits, dthreading.RLock(name="deep"), prices.writer:
             children[0].communicate(b"\\n")
 
 @pytest.fixture(scope="class")

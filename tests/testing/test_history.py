@@ -442,3 +442,24 @@ def test_what_another_thread_hears_while_the_loss_is_noted_is_no_answer_of_the_o
     monkeypatch.setattr(history, "session_lost_since", slowly)
     in_threads(wait, lose)
     assert [call.outcome for call in history.calls if call.operation == "wait"] == [Outcome.UNKNOWN]
+
+
+@pytest.mark.parametrize("name", ["prices", None])
+def test_both_sides_of_a_read_write_lock_are_recorded(group, name):
+    history = History()
+    lock = history.watch(dthreading.ReadWriteLock(name=name), "prices")
+
+    def read():
+        for _ in range(5):
+            with lock.reader, lock.reader, pytest.raises(RuntimeError):
+                lock.writer.acquire()
+            lock.writer.locked()
+
+    def write():
+        for _ in range(5):
+            with lock.writer, lock.reader, lock.writer:
+                pass
+
+    in_threads(read, read, write, write)
+    assert len(history) == 120
+    history.check()

@@ -403,3 +403,53 @@ def test_an_action_that_fails_breaks_the_round(tell):
     story.failed(waits[1], "ZeroDivisionError")
     story.done(waits[0], 0)
     assert not story.holds()
+
+
+# --- ReadWriteLock
+
+
+@pytest.mark.parametrize("first", [False, True])
+@pytest.mark.parametrize("second", [False, True])
+def test_nobody_is_inside_beside_a_writer(tell, first, second):
+    story = tell("ReadWriteLock")
+    story.one("A", "acquire", True, -1, first, gives=7)
+    story.one("B", "acquire", True, -1, second, gives=8)
+    assert story.holds() is not (first or second)
+
+
+@pytest.mark.parametrize("second", [6, 7, 8])
+def test_each_reader_has_a_greater_fence(tell, second):
+    story = tell("ReadWriteLock")
+    story.one("A", "acquire", True, -1, False, gives=7)
+    story.one("B", "acquire", True, -1, False, gives=second)
+    assert story.holds() is (second == 8)
+
+
+@pytest.mark.parametrize("writes", [True, False])
+def test_a_writer_may_read_and_a_reader_may_not_write(tell, writes):
+    story = tell("ReadWriteLock")
+    story.one("A", "acquire", True, -1, writes, gives=7)
+    story.one("A", "acquire", True, -1, not writes, gives=8)
+    assert story.holds() is writes
+
+
+@pytest.mark.parametrize("how", ["stays", "releases", "is lost"])
+def test_a_reader_is_turned_away_only_while_somebody_is_inside(tell, how):
+    story = tell("ReadWriteLock")
+    story.one("A", "acquire", True, -1, True, gives=7)
+    if how == "releases":
+        story.one("A", "release", True)
+    elif how == "is lost":
+        story.history.session_lost("A")
+        story.one("C", "locked", True, gives=False)
+    story.one("B", "acquire", False, -1, False, gives=False)
+    assert story.holds() is (how == "stays")
+
+
+@pytest.mark.parametrize("gave_up", [True, False])
+def test_a_side_that_was_given_up_is_given_back(tell, gave_up):
+    story = tell("ReadWriteLock")
+    (story.history.gave_up if gave_up else story.history.unknown)(story("A", "acquire", True, 0.1, False))
+    story.one("B", "locked", False, gives=True)
+    story.one("B", "acquire", True, -1, True, gives=8)
+    assert story.holds() is gave_up

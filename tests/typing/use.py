@@ -62,6 +62,13 @@ def use() -> None:
     Worker(reentrant, queue.Queue()).start()
 
 
+def look_up(prices: threading.ReadWriteLock) -> None:
+    """Each side is a lock."""
+    with prices.reader:
+        assert_type(prices.reader.fence, int | None)
+    assert_type(prices.writer.acquire(timeout=1), bool)
+
+
 def fail() -> None:
     """Errors are caught by the classes that users know."""
     try:

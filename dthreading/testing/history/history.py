@@ -141,13 +141,13 @@ class History(Recording):
         return list(roots)
 
     def _check_fences(self) -> None:
-        """A fence belongs to one grant, whatever the lock: the deeper acquires of an RLock repeat their own."""
+        """A fence belongs to one grant, whatever the lock: a thread's deeper acquires repeat their own."""
         owners: dict[int, Call] = {}
         for call in self.calls:
             if call.operation == "acquire" and call.outcome is Outcome.RETURNED and type(call.value) is int:
                 owner = owners.setdefault(call.value, call)
                 same = (owner.object, owner.session, owner.thread) == (call.object, call.session, call.thread)
-                if owner is not call and not (same and self.objects[call.object][0] == "RLock"):
+                if owner is not call and not (same and self.objects[call.object][0] != "Lock"):
                     raise AssertionError(f"one fence was given twice:\n    {owner}\n    {call}")
 
     # --- keeping

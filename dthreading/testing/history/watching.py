@@ -79,6 +79,8 @@ class Watched:
         if attribute in METHODS:
             method = getattr(self.watched, attribute)
             return lambda *given, **named: self._call(method, attribute, given, named)
+        if attribute in {"reader", "writer"}:
+            return WatchedSide(self._here, getattr(self.watched, attribute), self._name)
         if attribute in READS:
             return self._record(self._name, attribute, (), lambda: getattr(self.watched, attribute))
         return getattr(self.watched, attribute)
@@ -175,6 +177,21 @@ class Watched:
             return None
         hold: Hold | None = lock._proxy_holds.of(runtime.thread_token())  # noqa: SLF001 - `fence` is anybody's
         return hold
+
+
+class WatchedSide(Watched):
+    """In front of a side of a ReadWriteLock, whose calls are the lock's and name the side last."""
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> Any:
+        """Recorded with all its arguments."""
+        return self._record(self._name, "acquire", (blocking, timeout), lambda: self.watched.acquire(blocking, timeout))
+
+    def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
+        return super()._record(target, operation, (*arguments, self.watched._writes), make)  # noqa: SLF001 - its side
+
+    def _hold(self) -> Any:
+        level = self.watched._lock._levels()[-1]  # noqa: SLF001 - `fence` would share a private one
+        return level if level.fence else None
 
 
 def record(

@@ -28,6 +28,7 @@ from dthreading.kinds import Family, kinds_of
 from dthreading.primitives import records
 from dthreading.primitives.holds import Holds
 from dthreading.primitives.proxy import Proxy, private
+from dthreading.primitives.read_write_lock import Levels
 from dthreading.primitives.signals import Event
 from dthreading.primitives.taking import Taken
 from dthreading.session import Target
@@ -302,6 +303,14 @@ def _release(client: Client, target: Target) -> None:
         taken = records.record_of(Taken, target)
         client.call(again, "release", (max(1, taken._counts.get(client.session, 0)),), CHANGE)
         taken.forget_all()
+        return
+    if target.kind == "ReadWriteLock":
+        record = records.record_of(Levels, target)
+        held = {level for levels in list(record.by_thread.values()) for level in levels}
+        record.forget_all()
+        for level in held:
+            if level.session == client.session:
+                client.call(again, "release", (level.fence,), RELEASE)
         return
     holds = records.record_of(Holds, target)
     for thread, hold in list(holds._by_thread.items()):

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock, RLock and Condition as models: who holds, who waits to hold, and who waits to be notified."""
+"""The locks and Condition as models: who holds, who waits to hold, and who waits to be notified."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 from tests.sim.checkers.models import Caller, Model, Raises, Waiting
@@ -251,3 +252,80 @@ class Condition(Model):
 
     def view(self) -> tuple[Any, ...]:
         return (len(self.waiting),)
+
+
+@dataclass(eq=False, slots=True)
+class Share:
+    """One grant of a ReadWriteLock."""
+
+    key: tuple[str, str]
+    session: int
+    thread: int
+    writes: bool
+    fence: Any = None
+
+
+class ReadWriteLock(Model):
+    """Readers together, a writer alone, and nobody before who came earlier: but for a thread that is inside already."""
+
+    kind = "ReadWriteLock"
+    reads = ("state",)
+    undoable = frozenset({"acquire"})
+
+    def made(self) -> None:
+        self.inside: list[Share] = []
+        self.waiting = self.line()
+
+    def do_acquire(self, caller: Caller, blocking: bool, thread: int, writes: bool) -> Any:
+        own = [one for one in self.inside if (one.session, one.thread) == (caller.session, thread)]
+        if any(one.writes >= writes for one in own) or (not self.waiting and self.has_room(writes)):
+            return self.enter(caller.session, thread, writes)
+        return self.park(caller, self.waiting, thread, writes) if blocking else False
+
+    def do_release(self, caller: Caller, fence: int) -> None:
+        if not any((one.session, one.fence) == (caller.session, fence) for one in self.inside):
+            raise Raises("lock_lost")
+        self.taken_back(caller, fence)
+
+    def has_room(self, writes: bool) -> bool:
+        """Whether one more may be inside."""
+        return not any(writes or one.writes for one in self.inside)
+
+    def enter(self, session: int, thread: int, writes: bool) -> Any:
+        """The fence."""
+        share = Share(self.key, session, thread, writes)
+        share.fence = self.reference.pledge(share)
+        self.inside.append(share)
+        self.reference.has(session, self)
+        return share.fence
+
+    def go_on(self) -> None:
+        """Whoever can."""
+        while self.waiting and self.has_room(self.waiting[0].data):
+            waiting = self.waiting[0]
+            waiting.leave()
+            self.told(waiting, self.enter(waiting.caller.session, waiting.thread, waiting.data))
+
+    def timed_out(self, waiting: Waiting) -> None:
+        super().timed_out(waiting)
+        self.go_on()
+
+    def left(self, waiting: Waiting, line: list[Waiting]) -> None:
+        self.go_on()
+
+    def taken_back(self, caller: Caller, value: Any) -> None:
+        self.inside = [one for one in self.inside if one.fence != value]
+        if all(one.session != caller.session for one in self.inside):
+            self.reference.has_not(caller.session, self)
+        self.go_on()
+
+    def ended(self, session: int) -> None:
+        self.inside = [one for one in self.inside if one.session != session]
+        self.go_on()
+
+    def initial(self) -> bool:
+        return not self.inside
+
+    def view(self) -> tuple[Any, ...]:
+        writing = sum(one.writes for one in self.inside)
+        return ((len(self.inside) - writing, writing),)

@@ -117,6 +117,7 @@ class Examination:
 _LAST: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     "Lock": ("acquire", (False, 1)),
     "RLock": ("acquire", (False, 1)),
+    "ReadWriteLock": ("acquire", (False, 1, True)),
     "Semaphore": ("acquire", (False, 1)),
     "BoundedSemaphore": ("acquire", (False, 1)),
     "Event": ("is_set", ()),

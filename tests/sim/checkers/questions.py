@@ -13,7 +13,7 @@ from dthreading.wire import messages as wire
 from replicas.machine import commands
 from replicas.paxos.values import Ballot
 from tests.sim.checkers.class_models import Object
-from tests.sim.checkers.lock_models import Condition, Lock
+from tests.sim.checkers.lock_models import Condition, Lock, ReadWriteLock
 from tests.sim.checkers.models import Model
 from tests.sim.checkers.queue_models import SimpleQueue
 from tests.sim.checkers.reference import Reference, Session
@@ -143,6 +143,8 @@ class Questions:
         threads = [waiting.thread for line in model.lines for waiting in line]
         if isinstance(model, Lock) and model.holder is not None:
             threads += [model.holder[1]] * 3
+        if isinstance(model, ReadWriteLock):
+            threads += [one.thread for one in model.inside]
         if isinstance(model, SimpleQueue):
             threads += [handed.thread for handed in model.handed]
         return luck.choice(threads) if threads and luck.random() < 0.8 else luck.randint(1, 9)
@@ -160,6 +162,9 @@ class Questions:
                 return self._of_condition(model, session, waits)
             case Lock():
                 return luck.choice(self._of_lock(model, thread, waits))
+            case ReadWriteLock():
+                release = ("release", (luck.choice([0, *(one.fence for one in model.inside)]),))
+                return luck.choice((("acquire", (waits, thread, luck.random() < 0.4)), release))
             case Semaphore():
                 release = ("release", (luck.choice((1, 1, 2, 3)), *self._taker()))
                 return luck.choice((("acquire", (waits, thread)), release))

@@ -211,7 +211,7 @@ def nobody_waits_for_what_is_free(machine: Machine) -> None:
         sight, kind = replicated.sight(), replicated.kind
         waiting = [len(queue) for queue in replicated.queues]
         match kind:
-            case "Lock" | "RLock":
+            case "Lock" | "RLock" | "ReadWriteLock":
                 free = not list(replicated.holders())
             case "Semaphore" | "BoundedSemaphore":
                 free = sight["value"] > 0

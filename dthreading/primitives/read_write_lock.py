@@ -1,0 +1,294 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ReadWriteLock, and its two sides, each of which is used like an RLock.
+
+The group knows one hold for each side that a thread has. How deep the thread is in it, only its process knows.
+"""
+
+# ruff: noqa: SLF001 - a lock and its sides know each other; the underscore is for users
+
+import _thread
+from typing import Any, ClassVar, Final, NamedTuple, Never
+
+from dthreading.connection import runtime
+from dthreading.connection.system import monotonic
+from dthreading.connection.telling import logger
+from dthreading.errors import DThreadingError, LockLost
+from dthreading.primitives.entering import STRIKES_MAX, WithBlock
+from dthreading.primitives.holds import is_in_fork
+from dthreading.primitives.misplaced import not_taken
+from dthreading.primitives.proxy import Proxy, timeout_in_seconds
+from dthreading.primitives.records import Record, outliving, record_of
+from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer
+
+__all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
+
+_TOO_OLD: Final = "the group has this kind once all its replicas are of version 0.2.0 or later"
+
+
+class Level(NamedTuple):
+    """One acquire that was not released yet. Those of one side of one thread are equal."""
+
+    writes: bool
+    fence: int = 0
+    session: int = 0
+
+
+def refuse_upgrade(levels: tuple[Level, ...], writes: bool) -> None:
+    """Two readers that each waited to write would wait for each other."""
+    if writes and levels and not any(level.writes for level in levels):
+        raise RuntimeError("cannot acquire the writer while holding the reader: release the reader first")
+
+
+def without_last(levels: tuple[Level, ...], writes: bool) -> tuple[Level, tuple[Level, ...]]:
+    """The innermost level of that side, and all others."""
+    for place, level in reversed(list(enumerate(levels))):
+        if level.writes == writes:
+            return level, levels[:place] + levels[place + 1 :]
+    raise RuntimeError("cannot release un-acquired lock")
+
+
+class Levels(Record):
+    """Those of one lock in this process."""
+
+    __slots__ = ("by_thread", "unwound")
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self.by_thread: dict[int, tuple[Level, ...]] = {}
+        """Outermost first. Each thread replaces its own, and no other."""
+        self.unwound = False
+        """The thread that forked this process held it, and may come to its parent's release."""
+
+    def note(self, thread: int, levels: tuple[Level, ...]) -> None:
+        """They are that thread's from now on."""
+        if levels:
+            self.by_thread[thread] = levels
+        else:
+            self.by_thread.pop(thread, None)
+        if not self.by_thread:
+            outliving.discard(self)
+        if self.by_thread and self._outlives_proxies:  # no `else`: another thread may have come in between
+            outliving.add(self)
+
+    def has(self, session: int) -> bool:
+        return any(levels[0].session == session for levels in list(self.by_thread.values()))
+
+    def forget_all(self) -> None:
+        self.by_thread.clear()
+        outliving.discard(self)
+
+    def leave_to_parent(self, forker: int) -> None:
+        self.unwound = self.unwound or forker in self.by_thread
+        self.forget_all()
+
+
+class Side(WithBlock):
+    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the thread that has acquired it."""
+
+    __slots__ = ("_lock", "_writes")
+
+    def __init__(self, lock: "ReadWriteLock", *, writes: bool) -> None:
+        self._lock = lock
+        self._writes = writes
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Take it, as a Lock is taken: True once it is yours; False when it may not, or no longer, wait.
+
+        Raises:
+            RuntimeError: this is the writer, and the thread holds only the reader.
+            LockLost: the thread holds either side already, and our lease has ended.
+
+        """
+        if blocking is not True or timeout != -1:
+            _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
+        seconds = 0.0 if not blocking else None if timeout == -1 else timeout_in_seconds(timeout)
+        before = len(self._lock._levels())
+        try:
+            granted = self._lock._acquire(self._writes, seconds)
+            return granted  # noqa: RET504 - see WithBlock.__enter__
+        except BaseException:
+            if len(self._lock._levels()) > before:
+                self._give_back()
+            raise
+
+    def release(self) -> None:
+        """Go one level up, and give it back at the last.
+
+        Raises:
+            RuntimeError: this thread does not hold it.
+            LockLost: our lease ended while we held it, an operator took it, or we were forked under it.
+
+        """
+        self._lock._release(self._writes)
+
+    def locked(self) -> bool:
+        """Whether anybody holds this side, in any process."""
+        return bool(self._lock._state()[self._writes])
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token of this thread's hold, as `Lock.fence`; None where it has none.
+
+        Each grant has a greater one than all before it, of either side. A writer reads under the fence that it has.
+
+        Raises:
+            LockLost: the lease has ended, and the hold with it.
+
+        """
+        return self._lock._fence(self._writes)
+
+    def _check_entered(self) -> int:
+        return len(self._lock._levels())
+
+    def _struck(self, before: int | None) -> None:
+        if before in {None, len(self._lock._levels())}:  # the release had not begun
+            self._give_back()
+
+    def _for_log(self) -> object:
+        return self._lock.name
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (self._lock, "writer" if self._writes else "reader")
+
+    def __repr__(self) -> str:
+        return f"<{'writer' if self._writes else 'reader'} of {self._lock!r}>"
+
+
+class ReadWriteLock(Proxy):
+    """Many readers or one writer, among all processes that use the group: `with lock.reader:`, `with lock.writer:`.
+
+    All are served in the order of their coming, so a writer that waits keeps later readers out. A thread may take again
+    what it holds, and the reader under the writer. It may not take the writer under the reader.
+
+    Args:
+        name: as for `Lock`.
+
+    """
+
+    __slots__ = ("_proxy_holds",)
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "ReadWriteLock"
+    _proxy_probe = ("state", ())
+    _proxy_holds: Levels
+
+    def __init__(self, *misplaced: Never, name: str | None = None) -> None:
+        if misplaced:
+            raise not_taken(self, misplaced[0])
+        self._proxy_init(name)
+
+    @property
+    def reader(self) -> Side:
+        """The side that many may hold at once."""
+        return Side(self, writes=False)
+
+    @property
+    def writer(self) -> Side:
+        """The side that keeps everybody else out."""
+        return Side(self, writes=True)
+
+    def _proxy_on_record(self) -> None:
+        self._proxy_holds = record_of(Levels, self._proxy_target)
+
+    # --- what its sides ask
+
+    def _levels(self) -> tuple[Level, ...]:
+        """Of the calling thread."""
+        if not self._proxy_settled:
+            self._proxy_settle()
+        return self._proxy_holds.by_thread.get(runtime.thread_token(), ())
+
+    def _acquire(self, writes: bool, seconds: float | None) -> bool:
+        """Whatever was granted is among the thread's levels, also when this raises."""
+        levels, thread = self._levels(), runtime.thread_token()
+        if levels:
+            self._check_valid(levels[0])
+        refuse_upgrade(levels, writes)
+        for level in levels:
+            if level.writes == writes:
+                self._proxy_holds.note(thread, (*levels, level))
+                return True
+        waits, within = seconds != 0, levels[0].session if levels else 0
+        manner = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
+        answer: Answer | None = None
+        try:
+            answer = self._ask("acquire", (waits, thread, writes), manner, seconds or None, within=within)
+            return self._note(levels, writes, answer)
+        except BaseException:
+            if answer is not None:
+                self._note(levels, writes, answer)
+            raise
+
+    def _note(self, levels: tuple[Level, ...], writes: bool, answer: Answer) -> bool:
+        if answer.value is False:
+            return False
+        self._proxy_holds.note(runtime.thread_token(), (*levels, Level(writes, *answer)))
+        return True
+
+    def _release(self, writes: bool) -> None:
+        levels, thread = self._levels(), runtime.thread_token()
+        if self._proxy_holds.unwound and not any(level.writes == writes for level in levels):
+            if is_in_fork():  # whoever takes a lock around a fork releases it in both processes
+                return
+            raise LockLost(f"{self._proxy_target}: this process was forked, and left the hold to its parent")
+        level, rest = without_last(levels, writes)
+        try:
+            self._proxy_holds.note(thread, rest)
+            self._check_valid(level)
+            if level not in rest:
+                self._ask("release", (level.fence,), RELEASE, within=level.session)
+        except DThreadingError:
+            raise
+        except BaseException:  # Ctrl-C, or what a signal handler raises
+            self._finish_release(thread, level, rest)
+            raise
+
+    def _finish_release(self, thread: int, level: Level, rest: tuple[Level, ...]) -> None:
+        """As a Lock's. To end a hold twice does no harm, so it is said until it is answered, for one lease at most."""
+        until = 0.0
+        for _ in range(STRIKES_MAX):
+            try:
+                until = until or monotonic() + runtime.client().settings.lease
+                self._proxy_holds.note(thread, rest)
+                if level not in rest:
+                    self._ask("release", (level.fence,), RELEASE, within=level.session)
+                return
+            except DThreadingError:  # the hold has ended, or its session has
+                return
+            except BaseException:  # noqa: BLE001 - whatever strikes here, the first one is raised in the end
+                if until and monotonic() >= until:
+                    break
+        logger.warning("%r may still be held after an interrupted release", self._proxy_target)
+
+    def _state(self) -> tuple[int, int]:
+        """How many read, and how many write."""
+        readers, writers = self._ask("state", (), READ).value
+        return readers, writers
+
+    def _fence(self, writes: bool) -> int | None:
+        levels = self._levels()
+        if not any(level.writes == writes for level in levels):
+            return None
+        self._check_valid(levels[0])
+        return levels[0].fence
+
+    def _check_valid(self, level: Level) -> None:
+        if not runtime.client().holds_are_valid(level.session):
+            raise LockLost(
+                f"{self._proxy_target}: the lease of session {level.session} has ended, and the hold with fence"
+                f" {level.fence} with it; somebody else may hold it now"
+            )
+
+    def _ask(self, *arguments: Any, **named: Any) -> Answer:
+        try:
+            return Proxy._ask(self, *arguments, **named)
+        except TypeError as error:
+            if "no kind of object" not in str(error):
+                raise
+        raise TypeError(f"{self._proxy_target}: {_TOO_OLD}")
+
+    def __repr__(self) -> str:
+        try:
+            readers, writers = self._state()
+        except Exception:  # noqa: BLE001 - whatever is wrong will be said to whoever uses it
+            return self._proxy_repr("unknown")
+        return self._proxy_repr(f"readers={readers} writers={writers}")

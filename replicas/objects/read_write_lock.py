@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ReadWriteLock: many readers or one writer, and one line for both. Each grant is a hold with a fence of its own.
+
+Nobody overtakes who waits. So a waiting writer keeps later readers out, and neither side can starve the other.
+"""
+
+# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from replicas.objects.base import Blockers, Caller, Host, Refused, Release, Replicated, operation
+from replicas.objects.waiting import Waiter, WaitQueue
+
+__all__ = ["ReadWriteLock"]
+
+HOLDS_MAX: Final = 10_000
+"""Of one session at one lock. No process has as many threads, and a client that never releases must not fill memory."""
+
+
+class Hold(NamedTuple):
+    """One grant."""
+
+    thread: int
+    writes: bool
+
+
+class ReadWriteLock(Replicated):
+    """Acquired, its answer is the fence. How deep a thread is in a hold is its client's business."""
+
+    kind = "ReadWriteLock"
+    since = 3
+    excludes = True
+
+    def __init__(self, host: Host, *arguments: Any) -> None:
+        super().__init__(host, *arguments)
+        if arguments:
+            raise Refused("type", "ReadWriteLock() takes no arguments")
+        # Invariants: while a hold writes, all holds are one thread's. The first who waits does not fit.
+        self.holds: dict[int, dict[int, Hold]] = {}
+        """By session and fence."""
+        self.writing = 0
+        """How many of them write."""
+        self.waiting = WaitQueue(self)
+
+    @operation(undo=True, takes=True)
+    def acquire(self, call: Caller, blocking: bool, thread: int, writes: bool) -> Any:
+        """Answers the fence; False when it may not wait."""
+        holds = self.holds.get(call.session, {})
+        if len(holds) >= HOLDS_MAX:
+            raise Refused("limit", f"a session has at most {HOLDS_MAX} holds of one ReadWriteLock (HOLDS_MAX)")
+        # In line, a thread that has as much already would wait for itself.
+        is_inside = Hold(thread, writes=True) in holds.values() or Hold(thread, writes) in holds.values()
+        if is_inside or (not self.waiting and self._fits(writes)):
+            return self._grant(call.session, Hold(thread, writes))
+        return call.park(self.waiting, writes, thread) if blocking else False
+
+    @operation
+    def release(self, call: Caller, fence: int) -> None:
+        """Ends the caller's hold with that fence."""
+        if not self._end(call.session, fence):
+            raise Refused("lock_lost", f"{self.kind} {self.name!r}: the hold with fence {fence} was lost")
+
+    @operation(reads=True)
+    def state(self, call: Caller) -> tuple[int, int]:
+        """How many holds read, and how many write."""
+        return sum(map(len, self.holds.values())) - self.writing, self.writing
+
+    # --- how it changes hands
+
+    def _fits(self, writes: bool) -> bool:
+        return not (self.holds if writes else self.writing)
+
+    def _grant(self, session: int, hold: Hold) -> int:
+        fence = self.host.next_fence()
+        if session not in self.holds:
+            self.host.stake(session, self)
+        self.load_row((session, fence, *hold))
+        return fence
+
+    def _end(self, session: int, fence: int) -> bool:
+        """Whether there was such a hold."""
+        hold = self.holds.get(session, {}).pop(fence, None)
+        if hold is None:
+            return False
+        self.writing -= hold.writes
+        if not self.holds[session]:
+            del self.holds[session]
+            self.host.unstake(session, self)
+        self._let_in()
+        return True
+
+    def _let_in(self) -> None:
+        """From the head of the line, for as long as they fit."""
+        while (first := next(iter(self.waiting), None)) is not None and self._fits(first.payload):
+            first.leave()
+            first.answer(self._grant(first.session, Hold(first.thread, first.payload)))
+
+    # --- the door's hooks
+
+    def withdrawn(self, waiter: Waiter) -> None:
+        super().withdrawn(waiter)
+        self._let_in()  # the readers behind a writer who gives up
+
+    def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
+        self._let_in()
+
+    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+        self._end(session, answer)
+
+    def session_ended(self, session: int) -> None:
+        self.writing -= sum(hold.writes for hold in self.holds.pop(session, {}).values())
+        self._let_in()
+
+    def holders(self) -> tuple[int, ...]:
+        return tuple(self.holds)
+
+    def blockers(self, waiter: Waiter) -> Blockers:
+        if self._fits(waiter.payload):  # a reader among readers, so the first in line is a writer
+            first = next(iter(self.waiting))
+            return Blockers(((first.session, first.thread),))
+        return Blockers(tuple(dict.fromkeys((session, thread) for session, _, thread, _ in self.dump_rows())))
+
+    def shown_holders(self) -> Iterable[dict[str, Any]]:
+        for session, fence, thread, writes in self.dump_rows():
+            yield {"session": session, "fence": fence, "thread": thread, "operation": _side(writes)}
+
+    def releases(self, fence: int) -> list[Release]:
+        return [Release(session, own, "release", (own,)) for session, own, *_ in self.dump_rows() if own <= fence]
+
+    def title(self, waiter: Waiter) -> str:
+        return f"{_side(waiter.payload)}.acquire"
+
+    def sight(self) -> dict[str, Any]:
+        return {"fence": max(map(max, self.holds.values()), default=0)}
+
+    def is_initial(self) -> bool:
+        return not self.holds
+
+    def dump(self) -> tuple[Any, ...]:
+        return ()
+
+    def load(self, state: tuple[Any, ...]) -> None:
+        """All of it is in its rows."""
+
+    def dump_rows(self) -> list[tuple[int, int, int, bool]]:
+        return [(session, fence, *hold) for session, holds in self.holds.items() for fence, hold in holds.items()]
+
+    def load_row(self, row: Any) -> None:
+        session, fence, thread, writes = row
+        self.holds.setdefault(session, {})[fence] = Hold(thread, writes)
+        self.writing += writes
+
+
+def _side(writes: bool) -> str:
+    return "ReadWriteLock.writer" if writes else "ReadWriteLock.reader"
