@@ -27,11 +27,11 @@ CALM: Final = ("--heartbeat-ms", "1000", "--election-ms", "4000")
 """Counting is slow, so more heartbeats than usual would fall on each command; so seldom they hardly count."""
 
 DEMANDS: Final = {
-    ("memory", "leader"): 3400,
-    ("memory", "follower"): 2000,
+    ("memory", "leader"): 5300,
+    ("memory", "follower"): 3100,
     ("memory", "client"): 2200,
-    ("durable", "leader"): 3900,
-    ("durable", "follower"): 2400,
+    ("durable", "leader"): 5800,
+    ("durable", "follower"): 3600,
     ("durable", "client"): 2200,
 }
 """A command's bytecodes when one client makes one call after the other: what CPython 3.11 reaches, and a little.

@@ -45,8 +45,6 @@ class _Selector(selectors.EpollSelector):
         self.serving = False
         self.wanted = False
         """Whether asyncio has something to do."""
-        self.found: list[tuple[int, int]] = []
-        """What was ready when it was looked last, and is served one after the other."""
         self.due: deque[Callable[[], object]] = deque()
         self.crashed: Callable[[Exception], None]
 
@@ -70,8 +68,7 @@ class _Selector(selectors.EpollSelector):
         self.serving, self.wanted = True, False
         try:
             while True:
-                found = self.found = poll(timeout)
-                for descriptor, events in found:
+                for descriptor, events in poll(timeout):
                     ready = sockets.get(descriptor)
                     if ready is not None:
                         try:

@@ -21,6 +21,8 @@ class Effects:
     Nearly every entry brings replies and nothing else, so all else has its defaults here, and costs nothing to make.
     """
 
+    is_plain = True
+    """Whether there is nothing but replies. Whoever sets one of the following clears this."""
     opened: Sequence[tuple[int, bytes]] = _NOTHING
     """(session, nonce): opened, now or before."""
     resumed: Sequence[int] = _NOTHING
@@ -55,8 +57,3 @@ class Effects:
     def __init__(self) -> None:
         self.replies: list[tuple[int, ToClient]] = []
         """(session, message). An `Ended` answers whoever sent the command, or tells the session that it has ended."""
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether there is nothing but replies."""
-        return len(self.__dict__) == 1

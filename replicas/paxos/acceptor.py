@@ -8,7 +8,6 @@ shell says that it is synced. Slots below `durable` + 1 have no write under way.
 from __future__ import annotations
 
 from collections import deque
-from functools import partial
 from typing import Final, NamedTuple
 
 from replicas.paxos.log import Log
@@ -25,10 +24,6 @@ class _Batch(NamedTuple):
     taken_ms: int
 
 
-_accepted: Final = partial(tuple.__new__, AcceptedEntry)
-_chosen_to: Final = partial(tuple.__new__, ChosenTo)
-
-
 class Acceptor:
     """What this replica has promised and accepted."""
 
@@ -37,7 +32,8 @@ class Acceptor:
         self.promised_durably = durable.promised
         self.log = Log(durable.snapshot_slot, durable.chain, durable.entries)
         self.doubtful = {slot for slot in durable.doubtful if slot > durable.snapshot_slot}
-        self._persist: list[Record] = []
+        self.unsealed: list[Record] = []
+        """What is to be persisted and was not handed out."""
         self._lowest = _NONE_WRITTEN
         self._unsynced: deque[_Batch] = deque()
         self._batch = 0
@@ -47,14 +43,14 @@ class Acceptor:
         """Nothing below `ballot` is accepted any more."""
         assert ballot > self.promised
         self.promised = ballot
-        self._persist.append(Promised(ballot))
+        self.unsealed.append(Promised(ballot))
 
     def write(self, entry: Entry) -> None:
         """Accept `entry`, or learn that it is chosen; in either case whatever this disk once held there matters no
         more.
         """
         self.log.put(entry)
-        self._persist.append(AcceptedEntry(entry))
+        self.unsealed.append(AcceptedEntry(entry))
         self._lowest = min(self._lowest, entry.slot)
         if self.doubtful:
             self.doubtful.discard(entry.slot)
@@ -62,53 +58,30 @@ class Acceptor:
     @property
     def durable(self) -> int:
         """Everything in the log up to this slot is on disk."""
-        lowest = self._lowest
+        lowest, last = self._lowest, self.log.last
         for batch in self._unsynced:
             lowest = min(lowest, batch.lowest)
-        return min(self.log.last, lowest - 1)
-
-    @property
-    def due(self) -> bool:
-        """Whether there is something to persist that was not handed out."""
-        return bool(self._persist)
+        return last if last < lowest else lowest - 1
 
     @property
     def idle(self) -> bool:
         """Whether nothing waits for the disk."""
-        return not self._persist and not self._unsynced
+        return not self.unsealed and not self._unsynced
 
     def seal(self, now_ms: int) -> tuple[list[Record], int]:
         """What has to be persisted since the last time, and the number of that batch, or 0."""
-        if not self._persist:
+        if not self.unsealed:
             return [], 0
-        if self.log.chosen > self._chosen_written:
+        records, self.unsealed = self.unsealed, []
+        chosen = self.log.chosen
+        if chosen > self._chosen_written:
             # Rides along and is never waited for. The entries it speaks of were written before it in the same stream.
-            self._chosen_written = self.log.chosen
-            self._persist.append(ChosenTo(self.log.chosen))
-        records, self._persist = self._persist, []
-        self._batch += 1
-        self._unsynced.append(_Batch(self._batch, self._lowest, self.promised, now_ms))
+            self._chosen_written = chosen
+            records.append(ChosenTo(chosen))
+        number = self._batch = self._batch + 1
+        self._unsynced.append(_Batch(number, self._lowest, self.promised, now_ms))
         self._lowest = _NONE_WRITTEN
-        return records, self._batch
-
-    def write_alone(self, entries: list[Entry]) -> tuple[list[Record], int]:
-        """`write` and `seal`, where the entries follow the last one and nothing else waits for the disk. They count as
-        written from now on, unless `wait_alone` follows.
-        """
-        log = self.log
-        records: list[Record] = []
-        for entry in entries:
-            log.put(entry)
-            records.append(_accepted((entry,)))
-        if log.chosen > self._chosen_written:
-            self._chosen_written = log.chosen
-            records.append(_chosen_to((log.chosen,)))
-        self._batch += 1
-        return records, self._batch
-
-    def wait_alone(self, first: int, now_ms: int) -> None:
-        """Those entries, from slot `first` on, are on their way to the disk, and something else may come before."""
-        self._unsynced.append(_Batch(self._batch, first, self.promised, now_ms))
+        return records, number
 
     def synced(self, number: int) -> None:
         """Batches up to `number` are on disk."""

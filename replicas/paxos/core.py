@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# ruff: noqa: SLF001
 """Multi-Paxos with a stable leader, sans-IO: `step`, `tick` and `propose` put in, `take` gets out.
 
 After "Paxos Made Moderately Complex" (van Renesse, Altinbuken), the roles collapsed into one process, over a contiguous
@@ -11,8 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
@@ -20,7 +18,6 @@ from replicas.paxos.catchup import CatchUp
 from replicas.paxos.election import Election
 from replicas.paxos.follower import Following
 from replicas.paxos.leader import Leadership
-from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGES_IN_FLIGHT
 from replicas.paxos.messages import (
     Accept,
     Accepted,
@@ -36,7 +33,7 @@ from replicas.paxos.messages import (
     Truncated,
 )
 from replicas.paxos.reads import Confirmations
-from replicas.paxos.types import AcceptedEntry, Durable, Output, Record, Role, Timing
+from replicas.paxos.types import Durable, Output, Role, Timing
 from replicas.paxos.values import (
     NO_BALLOT,
     Ballot,
@@ -50,28 +47,6 @@ from replicas.paxos.values import (
 )
 
 _COMMAND: Final = int(EntryKind.COMMAND)
-_ONE_COMMAND: Final = bytes([_COMMAND])
-
-FEW: Final = 4
-"""So many may come together: `task_done` and the next `get` always do."""
-
-_FEW_COMMANDS: Final = frozenset(_ONE_COMMAND * count for count in range(1, FEW + 1))
-
-_accept: Final = partial(tuple.__new__, Accept)
-_accepted: Final = partial(tuple.__new__, Accepted)
-_entry: Final = partial(tuple.__new__, Entry)
-
-
-class Said(NamedTuple):
-    """What a command or a few need to be chosen."""
-
-    persist: list[Record]
-    batch: int
-    message: Accept | Accepted
-    """A leader's, to all followers, may leave at once; a follower's, to its leader, when that batch is durable."""
-
-
-_said: Final = partial(tuple.__new__, Said)
 
 
 class Paxos:
@@ -180,7 +155,7 @@ class Paxos:
     @property
     def chain(self) -> int:
         """The hash chain over everything chosen."""
-        return self._log.chain_at(self._log.chosen)
+        return self._log.chain
 
     def chain_at(self, slot: int) -> int:
         """The hash chain at a chosen slot that is kept, or at the one before the first kept: for a snapshot's
@@ -280,7 +255,9 @@ class Paxos:
     def synced(self, batch: int) -> None:
         """Everything persisted up to and with this batch is on disk."""
         self._acceptor.synced(batch)
-        self._raise_floor()
+        following, chosen = self._following, self._log.chosen
+        if self._known > chosen or (following is not None and following.commit > chosen):
+            self._raise_floor()
         self._advance()
 
     def compact(self, slot: int, chain: int) -> None:
@@ -331,33 +308,36 @@ class Paxos:
     @property
     def due(self) -> bool:
         """Whether take() may have something to say. Cheaper than to ask it, and never False when it would."""
-        if self._acceptor.due or not self._output.is_empty:
+        if self._acceptor.unsealed or not self._output.is_empty:
             return True
         if self._leadership is not None:
-            return self._leadership.due or self._confirmations.asked or self._now_ms >= self._beat_ms
+            return self._leadership.due or self._now_ms >= self._beat_ms or bool(self._confirmations.asked)
         following = self._following
         return following is not None and (following.ack_due or following.beat_due > 0)
 
     def take(self) -> Output:
         """Everything that has become due since the last take."""
-        if self._leadership is not None:
-            self._lead(self._leadership)
+        output, leadership = self._output, self._leadership
+        if leadership is not None:
+            if self._confirmations.asked or self._now_ms >= self._beat_ms:
+                self._beat(leadership)
+            if leadership.due:
+                leadership.flush(output.send_now)
         elif self._following is not None:
             self._answer(self._following)
-        output, self._output = self._output, Output()
-        output.persist, output.batch = self._acceptor.seal(self._now_ms)
-        if self._acceptor.idle and output.send_after_sync:
+        self._output = Output()
+        if self._acceptor.unsealed:
+            output.persist, output.batch = self._acceptor.seal(self._now_ms)
+        elif output.send_after_sync and self._acceptor.idle:
             output.send_now += output.send_after_sync
             output.send_after_sync = []
         return output
 
-    def _lead(self, leadership: Leadership) -> None:
-        if self._confirmations.asked or self._now_ms >= self._beat_ms:
-            self._confirmations.begin(leadership.beat())
-            if self._now_ms >= self._beat_ms:
-                self._beat_ms = self._now_ms + self._timing.heartbeat_ms
-            self._output.confirmed += self._confirmations.reached(leadership.confirmed())
-        self._output.send_now += leadership.flush()
+    def _beat(self, leadership: Leadership) -> None:
+        self._confirmations.begin(leadership.beat())
+        if self._now_ms >= self._beat_ms:
+            self._beat_ms = self._now_ms + self._timing.heartbeat_ms
+        self._output.confirmed += self._confirmations.reached(leadership.confirmed())
 
     def _answer(self, following: Following) -> None:
         answer, acknowledgement = following.answers()
@@ -366,116 +346,15 @@ class Paxos:
         if acknowledgement is not None:
             self._output.send_after_sync.append((following.leader, acknowledgement))
 
-    # --- a command that comes alone -----------------------------------------------------------------------------------
-
-    def propose_alone(self, *values: bytes) -> Said | None:
-        """The leader's next command, or a few: all before are chosen, and on their way to everybody."""
-        leadership, acceptor, log = self._leadership, self._acceptor, self._log
-        if leadership is None or log.chosen != (before := leadership.last) or self._now_ms >= self.calm_until_ms:
-            return None
-        if acceptor._unsynced or self._output.chosen or leadership.barrier or not 0 < leadership.leads_slot <= before:
-            return None
-        sizes = [len(value) + ENTRY_OVERHEAD_BYTES for value in values]
-        size, count = sum(sizes), len(sizes)
-        if not leadership._fits(size, count) or (count > 1 and size > PAGE_BYTES):
-            return None
-        followers = leadership.followers.values()
-        for follower in followers:
-            if follower.sent != before or follower.catching_up or len(follower.pages) >= PAGES_IN_FLIGHT:
-                return None
-        last = before + count
-        for follower in followers:
-            follower.sent = last
-            follower.pages.append(last)
-            follower.told = before
-        leadership.last = last
-        leadership._window += sizes
-        leadership._window_bytes += size
-        ballot, first = leadership.ballot, before + 1
-        kinds, chain = _ONE_COMMAND * count, log.chain_at(before)
-        message = _accept((ballot, leadership.base, first, kinds, values, before, chain, 0))
-        entries = [_entry((slot, ballot, _COMMAND, value)) for slot, value in enumerate(values, first)]
-        return _said((*acceptor.write_alone(entries), message))
-
-    def accepted_alone(self, source: int, message: Accepted) -> list[Entry] | None:
-        """A follower has all that was proposed. The commands that are chosen by this; None: steps aside."""
-        leadership, log = self._leadership, self._log
-        ballot, upto, received, heartbeat = message
-        if leadership is None or heartbeat or upto != received or ballot != leadership.ballot or self._output.chosen:
-            return None
-        if self._now_ms >= self.calm_until_ms:  # it may be handing over, and this is what it waits for
-            return None
-        follower = leadership.followers.get(source)
-        if follower is None or follower.sent != leadership.last or follower.mark is not None or upto < follower.acked:
-            return None
-        entries: list[Entry] = []
-        chosen = log.chosen
-        if upto > chosen:
-            if upto > chosen + FEW or upto != leadership.last or leadership.others_needed != 1:
-                return None
-            if self._acceptor._unsynced:
-                return None
-            entries = log.span(chosen + 1, upto)
-            for entry in entries:
-                if entry.kind != _COMMAND:
-                    return None
-            log.choose(upto)  # they are on our own disk, and on this follower's
-            self._known = upto
-        follower.acked = upto
-        pages = follower.pages
-        while pages and pages[0] <= upto:
-            pages.popleft()
-        return entries
-
-    def accept_alone(self, source: int, message: Accept) -> tuple[Said, list[Entry]] | None:
-        """A follower hears of the leader's next command, or a few: all before are chosen. With them come those that
-        were not known to be chosen yet.
-        """
-        following, acceptor, log = self._following, self._acceptor, self._log
-        if following is None or self._now_ms >= self.calm_until_ms or acceptor._unsynced or self._output.chosen:
-            return None
-        ballot, _, first, kinds, values, commit, chain, heartbeat = message
-        before = first - 1
-        if commit != before or kinds not in _FEW_COMMANDS or heartbeat or ballot != following.ballot:
-            return None
-        if following.received != before or log.last != before or following.commit > before or acceptor.doubtful:
-            return None
-        if self._check[0] > before:
-            return None
-        entries: list[Entry] = []
-        if log.chosen != before:
-            if log.chosen < before - FEW:
-                return None
-            entries = log.span(log.chosen + 1, before)
-            for entry in entries:
-                if entry.kind != _COMMAND:
-                    return None
-            log.choose(before)
-            self._known = before
-        assert log.chain_at(before) == chain, f"another value was chosen at or below slot {before} elsewhere"
-        self._check = (before, chain)
-        self._election.heard(source, self._now_ms)
-        following.commit = before
-        following.received = last = before + len(values)
-        taken = [_entry((slot, ballot, _COMMAND, value)) for slot, value in enumerate(values, first)]
-        written = acceptor.write_alone(taken)
-        return _said((*written, _accepted((ballot, last, last, 0)))), entries
-
-    def wait_alone(self, persist: list[Record]) -> None:
-        """What was said last is not on disk yet, and something else may come before it is."""
-        first = persist[0]
-        assert type(first) is AcceptedEntry
-        self._acceptor.wait_alone(first.entry.slot, self._now_ms)
-
     # --- what arrives -------------------------------------------------------------------------------------------------
 
     def step(self, source: int, message: PeerMessage) -> None:
         """A message of consensus from replica `source` arrived."""
         match message:
-            case Accept():
-                self._on_accept(source, message)
             case Accepted():
                 self._on_accepted(source, message)
+            case Accept():
+                self._on_accept(source, message)
             case Prepare():
                 self._on_prepare(source, message)
             case Promise():
@@ -500,26 +379,28 @@ class Paxos:
     # --- phase 2 ------------------------------------------------------------------------------------------------------
 
     def _on_accept(self, source: int, message: Accept) -> None:
-        if message.ballot < self._acceptor.promised:
+        ballot, base, _, _, _, commit, chain, heartbeat = message
+        if ballot < self._acceptor.promised:
             self._refuse(source)
             return
-        if message.ballot.replica != source or source == self.replica:
+        if ballot.replica != source or source == self.replica:
             return
-        self._promise_at_least(message.ballot)
+        self._promise_at_least(ballot)
         if self._leadership is not None or self._candidacy is not None:
             self._stand_back()
         self._election.heard(source, self._now_ms)
         following = self._following
-        if following is None or following.ballot != message.ballot:
-            following = self._following = Following(self._acceptor, message.ballot, source, message.base)
+        if following is None or following.ballot != ballot:
+            following = self._following = Following(self._acceptor, ballot, source, base)
             self.calm_until_ms = 0
-        following.beat_due = max(following.beat_due, message.heartbeat)
-        following.commit = max(following.commit, message.commit)
-        self._check = max(self._check, (message.commit, message.chain))
-        if following.join():
+        following.beat_due = max(following.beat_due, heartbeat)
+        following.commit = max(following.commit, commit)
+        if commit >= self._check[0]:
+            self._check = (commit, chain)
+        if following.received is not None or following.join():
             following.accept(message)
         else:
-            self._fetch(source, message.base - 1)
+            self._fetch(source, base - 1)
         self._raise_floor()
 
     def _on_accepted(self, source: int, message: Accepted) -> None:
@@ -527,18 +408,15 @@ class Paxos:
         if leadership is None or message.ballot != leadership.ballot:
             return
         leadership.accepted(source, message, self._now_ms)
-        self._count()
+        self._count(leadership)
 
-    def _count(self) -> None:
+    def _count(self, leadership: Leadership) -> None:
         """Hand out what a quorum has accepted, and confirm what a quorum has confirmed."""
-        leadership = self._leadership
-        assert leadership is not None
         if self._confirmations.under_way:
             self._output.confirmed += self._confirmations.reached(leadership.confirmed())
-        if leadership.last > self._log.chosen:
-            upto = leadership.chosen()
-            if upto > self._log.chosen:
-                self._deliver(upto)
+        chosen = self._log.chosen
+        if (leadership.acked > chosen or not leadership.followers) and (upto := leadership.chosen()) > chosen:
+            self._deliver(upto)
         if self._transferring:
             self._transfer()
 
@@ -682,7 +560,7 @@ class Paxos:
         """Something arrived or reached the disk: whatever waited for it goes on."""
         candidacy = self._candidacy
         if self._leadership is not None:
-            self._count()
+            self._count(self._leadership)
         elif candidacy is not None and candidacy.preparing:
             self._advance_preparing(candidacy)
         elif candidacy is not None:
@@ -744,16 +622,15 @@ class Paxos:
         """What is known to be chosen, and is on our disk, is handed out. (A leader hands out by its count alone.)"""
         if self._leadership is not None:
             return
-        following = self._following
-        if following is not None:
-            self._known = max(self._known, following.held())
-        if self._known > self._log.chosen:
-            upto = min(self._known, self._acceptor.durable)
-            if upto > self._log.chosen:
-                self._deliver(upto)
+        following, log = self._following, self._log
+        if following is not None and (held := following.held()) > self._known:
+            self._known = held
+        if self._known > log.chosen and (upto := min(self._known, self._acceptor.durable)) > log.chosen:
+            self._deliver(upto)
         slot, chain = self._check
-        if self._log.first - 1 <= slot <= self._log.chosen:
-            assert self._log.chain_at(slot) == chain, f"another value was chosen at or below slot {slot} elsewhere"
+        if log.first - 1 <= slot <= log.chosen:
+            own = log.chain if slot == log.chosen else log.chain_at(slot)
+            assert own == chain, f"another value was chosen at or below slot {slot} elsewhere"
         if following is not None and following.received is None:
             following.join()
 
@@ -762,14 +639,16 @@ class Paxos:
         entries = self._log.choose(upto)
         self._output.chosen += entries
         self._known = max(self._known, upto)
-        epoch = self.configuration.epoch
+        configuration = self.configuration
         for entry in entries:
+            if entry.kind == _COMMAND:
+                continue
             if entry.kind == EntryKind.LEADS:
                 # A late re-proposal of an older LEADS takes nothing back.
                 self.ballot_in_force = max(self.ballot_in_force, decode_ballot(entry.value))
             elif entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):
                 self._obey(decode_configuration(entry.value))
-        if self.configuration.epoch != epoch:
+        if self.configuration is not configuration:
             self._enter_epoch()
 
     def _obey(self, configuration: Configuration) -> None:

@@ -44,19 +44,19 @@ class Following:
 
     def accept(self, message: Accept) -> None:
         """Take what continues what we have. Nothing is ever cut off because a message is old or short."""
-        assert self.received is not None
-        self.received = max(self.received, self._acceptor.log.chosen)
-        count = len(message.values)
-        known = self.received + 1 - message.first  # how many of them we have already
+        acceptor, received = self._acceptor, self.received
+        assert received is not None
+        if received < acceptor.log.chosen:
+            received = self.received = acceptor.log.chosen
+        ballot, _, first, kinds, values, _, _, _ = message
+        known = received + 1 - first  # how many of them we have already
         if known < 0:
             return  # something before them got lost; our answer to the next heartbeat tells
-        if known > 0:
-            self._check_known(message, min(known, count))
-        if known < count:
-            ballot, first, write = self.ballot, message.first, self._acceptor.write
-            for index in range(known, count):
-                write(Entry(first + index, ballot, message.kinds[index], message.values[index]))
-            self.received = first + count - 1
+        if known:
+            self._check_known(message, min(known, len(values)))
+        for index in range(known, len(values)):
+            slot = self.received = first + index
+            acceptor.write(Entry(slot, ballot, kinds[index], values[index]))
             self.ack_due = True
 
     def _check_known(self, message: Accept, count: int) -> None:
@@ -74,7 +74,8 @@ class Following:
 
     def held(self) -> int:
         """What this leader has said to be chosen, as far as we hold it at its ballot."""
-        return 0 if self.received is None else min(self.commit, self.received)
+        received = self.received or 0
+        return min(received, self.commit)
 
     def answers(self) -> tuple[Accepted | None, Accepted | None]:
         """(the answer to a heartbeat, which waits for no disk; the acknowledgement, true once all that was taken is

@@ -8,7 +8,8 @@ disk has. Heartbeats are numbered; a follower's answer to one means that it foll
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.limits import (
@@ -19,8 +20,12 @@ from replicas.paxos.limits import (
     WINDOW_BYTES,
     WINDOW_ENTRIES,
 )
-from replicas.paxos.messages import Accept, Accepted, Truncated
+from replicas.paxos.messages import Accept, Accepted, PeerMessage, Truncated
 from replicas.paxos.values import Configuration, Entry
+
+_acked: Final = attrgetter("acked")
+_kind: Final = attrgetter("kind")
+_value: Final = attrgetter("value")
 
 
 class Follower:
@@ -49,10 +54,11 @@ class Leadership:
         self._log = acceptor.log
         self.ballot = acceptor.promised
         self.configuration = configuration
-        self.others_needed = configuration.quorum - 1  # for a quorum, beside this one
+        self._quorum = configuration.quorum
         self.base = acceptor.log.chosen + 1
         self.last = acceptor.log.chosen
         self.followers = {member: Follower(self.base, now_ms) for member in configuration.ids if member != replica}
+        self.acked = 0  # the highest slot that any follower has on its disk
         self.leads_slot = 0  # where LEADS stands, once proposed
         self.barrier = 0  # an unchosen configuration entry: nothing may be proposed beyond it
         self.heartbeat = 0
@@ -68,28 +74,23 @@ class Leadership:
     def propose(self, kind: int, value: bytes) -> int:
         """Accept our own proposal in the next slot; flush() carries it to the others."""
         assert not self.barrier, "nothing is proposed past an unchosen configuration entry"
-        self.last += 1
+        slot = self.last = self.last + 1
         self.due = True
-        self._acceptor.write(Entry(self.last, self.ballot, kind, value))
+        self._acceptor.write(Entry(slot, self.ballot, kind, value))
         size = len(value) + ENTRY_OVERHEAD_BYTES
         self._window.append(size)
         self._window_bytes += size
-        return self.last
+        return slot
 
     def has_room(self, value: bytes) -> bool:
         """Whether one more proposal may be under way. What our own disk has not written counts as under way."""
-        size = len(value) + ENTRY_OVERHEAD_BYTES
-        if self._fits(size):
+        window, room = self._window, WINDOW_BYTES - ENTRY_OVERHEAD_BYTES - len(value)
+        if len(window) < WINDOW_ENTRIES and self._window_bytes <= room:
             return True
         settled = min(self._log.chosen, self._acceptor.durable)
-        while self._window and self.last - len(self._window) < settled:
-            self._window_bytes -= self._window.popleft()
-        return self._fits(size)
-
-    def _fits(self, size: int, count: int = 1) -> bool:
-        if not self._window:
-            return True
-        return len(self._window) + count <= WINDOW_ENTRIES and self._window_bytes + size <= WINDOW_BYTES
+        while window and self.last - len(window) < settled:
+            self._window_bytes -= window.popleft()
+        return not window or (len(window) < WINDOW_ENTRIES and self._window_bytes <= room)
 
     # --- counting
 
@@ -98,23 +99,26 @@ class Leadership:
         follower = self.followers.get(source)
         if follower is None:
             return
-        if message.heartbeat:  # an acknowledgement may come where nothing else does
+        _, upto, received, heartbeat = message
+        if heartbeat:  # an acknowledgement may come where nothing else does
             follower.heard_ms = now_ms
-        upto, received, last = message.upto, message.received, self.last
-        follower.beat = max(follower.beat, message.heartbeat)
+            follower.beat = max(follower.beat, heartbeat)
         if upto < self.base - 1:
             if follower.acked < self.base - 1:
                 follower.catching_up = True
                 self._send_again_from(follower, self.base - 1)
             return
         follower.catching_up = False
-        upto, received = min(upto, last), min(received, last)
-        follower.acked = max(follower.acked, upto)
+        last = self.last
+        if upto > follower.acked:
+            follower.acked = min(upto, last)
+            self.acked = max(self.acked, follower.acked)
         pages = follower.pages
         while pages and pages[0] <= follower.acked:
             pages.popleft()
-        follower.sent = max(follower.sent, received)  # from an earlier life of this connection, or chosen before
-        if follower.mark is not None and message.heartbeat >= follower.mark[0]:
+        if received > follower.sent:  # from an earlier life of this connection, or chosen before
+            follower.sent = min(received, last)
+        if heartbeat and follower.mark is not None and heartbeat >= follower.mark[0]:
             lost = follower.mark[1] > received
             follower.mark = None
             if lost:
@@ -132,14 +136,13 @@ class Leadership:
     def _quorum_of(self, own: int, others: list[int]) -> int:
         """The highest number that a quorum of distinct members has reached."""
         others.append(own)
-        others.sort(reverse=True)
-        return others[self.configuration.quorum - 1]
+        others.sort()
+        return others[-self._quorum]
 
     def chosen(self) -> int:
         """Up to where a quorum of distinct members has accepted, this one counting by its disk alone."""
-        own = min(self.last, self._acceptor.durable)
-        reached = self._quorum_of(own, [follower.acked for follower in self.followers.values()])
-        return max(self._log.chosen, min(reached, self.last))
+        reached = self._quorum_of(self._acceptor.durable, list(map(_acked, self.followers.values())))
+        return min(self.last, reached)
 
     def confirmed(self) -> int:
         """The last heartbeat that a quorum has answered. No disk is asked."""
@@ -199,62 +202,43 @@ class Leadership:
             self.heartbeat += 1
         return self.heartbeat
 
-    def flush(self) -> Iterator[tuple[int, Accept | Truncated]]:
-        """What has to be sent. Followers that are equally far get the very same message, which the shell encodes
+    def flush(self, send: list[tuple[int, PeerMessage]]) -> None:
+        """Adds what has to be sent. Followers that are equally far get the very same message, which the shell encodes
         once.
         """
-        if not self.due:
-            return
         heartbeat = self.heartbeat if self._beat_due else 0
         self._beat_due = self.due = False
-        made: dict[tuple[int, int], Accept] = {}
+        log, last = self._log, self.last
+        made_for = None
         for member, follower in self.followers.items():
-            stop = self._next_page_end(follower)
-            if stop <= follower.sent and not heartbeat and not self._news_for(follower):
+            sent = follower.sent
+            # What is before the log's first slot, only our snapshot has.
+            takes = log.first - 1 <= sent < last and not follower.catching_up and len(follower.pages) < PAGES_IN_FLIGHT
+            if not (takes or heartbeat or log.chosen >= follower.wants > follower.told):
                 if follower.wants > follower.told:
                     self.due = True  # as soon as it is chosen
                 continue
-            if heartbeat and not follower.catching_up and follower.sent + 1 < self._log.first:
-                yield member, Truncated(self._log.first)
-            key = (follower.sent, stop)
-            accept = made.get(key)
-            if accept is None:
-                accept = made[key] = self._accept(follower.sent + 1, stop, heartbeat)
-            if stop > follower.sent:
-                follower.sent = stop
-                follower.pages.append(stop)
-            if heartbeat and follower.mark is None:
-                follower.mark = (heartbeat, follower.sent)
-            follower.told = accept.commit
-            if follower.wants > follower.told or follower.sent < self.last:
+            if (sent, takes) != made_for:
+                made_for = sent, takes
+                entries = self._page(sent + 1) if takes else []
+                kinds, values = bytes(map(_kind, entries)), tuple(map(_value, entries))
+                accept = Accept(self.ballot, self.base, sent + 1, kinds, values, log.chosen, log.chain, heartbeat)
+            if takes:
+                sent = follower.sent = entries[-1].slot
+                follower.pages.append(sent)
+            if heartbeat:
+                if not follower.catching_up and sent + 1 < log.first:
+                    send.append((member, Truncated(log.first)))
+                if follower.mark is None:
+                    follower.mark = (heartbeat, sent)
+            told = follower.told = log.chosen
+            if follower.wants > told or sent < last:
                 self.due = True
-            yield member, accept
+            send.append((member, accept))
 
-    def _news_for(self, follower: Follower) -> bool:
-        return self._log.chosen >= follower.wants > follower.told
-
-    def _next_page_end(self, follower: Follower) -> int:
-        """The last slot that may go to this follower now; `sent` itself when none may."""
-        start = follower.sent + 1
-        if start > self.last or follower.catching_up or len(follower.pages) >= PAGES_IN_FLIGHT:
-            return follower.sent
-        if start < self._log.first:
-            return follower.sent  # only our snapshot has it
-        waiting = self.last - follower.sent
-        if waiting <= len(self._window) and self._window_bytes <= PAGE_BYTES and waiting <= PAGE_ENTRIES:
-            return self.last
-        return self._log.page(start, self.last)[-1].slot
-
-    def _accept(self, first: int, stop: int, heartbeat: int) -> Accept:
-        entries = self._log.span(first, stop) if stop >= first else []
-        chosen = self._log.chosen
-        return Accept(
-            ballot=self.ballot,
-            base=self.base,
-            first=first,
-            kinds=bytes([entry.kind for entry in entries]),
-            values=tuple([entry.value for entry in entries]),
-            commit=chosen,
-            chain=self._log.chain_at(chosen),
-            heartbeat=heartbeat,
-        )
+    def _page(self, start: int) -> list[Entry]:
+        """What goes into one message, from `start` on."""
+        count = self.last - start + 1
+        if count <= len(self._window) and self._window_bytes <= PAGE_BYTES and count <= PAGE_ENTRIES:
+            return self._log.span(start, self.last)
+        return self._log.page(start, self.last)

@@ -26,12 +26,14 @@ def link(chain: int, entry: Entry) -> int:
 class Log:
     """Slots `first` to `last`, of which those up to `chosen` are chosen."""
 
-    __slots__ = ("_before", "_chains", "_entries", "chosen", "first", "last")
+    __slots__ = ("_before", "_chains", "_entries", "chain", "chosen", "first", "last")
 
     def __init__(self, snapshot_slot: int, chain: int, entries: Sequence[Entry]) -> None:
         self.first = snapshot_slot + 1
         self.last = snapshot_slot
         self.chosen = snapshot_slot
+        self.chain = chain
+        """Over all that is chosen."""
         self._before = chain
         self._chains: list[int] = []
         self._entries: list[Entry] = []
@@ -77,10 +79,10 @@ class Log:
     def choose(self, upto: int) -> list[Entry]:
         """Slots up to `upto` are chosen: those that are so from now on."""
         assert self.chosen <= upto <= self.last
-        entries = self.span(self.chosen + 1, upto)
-        chain = self._chains[-1] if self._chains else self._before
+        before = self.first - 1
+        entries = self._entries[self.chosen - before : upto - before]
         for entry in entries:
-            chain = link(chain, entry)
+            chain = self.chain = link(self.chain, entry)
             self._chains.append(chain)
         self.chosen = upto
         return entries
@@ -107,7 +109,7 @@ class Log:
         assert slot > self.chosen
         self._entries = self.span(slot + 1, self.last) if slot < self.last else []
         self._chains = []
-        self._before = chain
+        self.chain = self._before = chain
         self.first = slot + 1
         self.last = max(self.last, slot)
         self.chosen = slot

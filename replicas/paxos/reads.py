@@ -9,44 +9,36 @@ from collections import deque
 class Confirmations:
     """Tokens of confirm(), in the rounds that will answer them."""
 
-    __slots__ = ("_asked", "_rounds")
+    __slots__ = ("asked", "under_way")
 
     def __init__(self) -> None:
-        self._asked: list[object] = []
-        self._rounds: deque[tuple[int, list[object]]] = deque()  # (heartbeat, tokens), heartbeats growing
+        self.asked: list[object] = []
+        """Who waits for a round to begin."""
+        self.under_way: deque[tuple[int, list[object]]] = deque()
+        """Rounds that a quorum has not answered: (heartbeat, tokens), heartbeats growing."""
 
     def ask(self, token: object) -> None:
         """`token` waits for a round that has not begun. A round that is under way may have passed its voters by
         already.
         """
-        self._asked.append(token)
-
-    @property
-    def asked(self) -> bool:
-        """Whether anybody waits for a round to begin."""
-        return bool(self._asked)
-
-    @property
-    def under_way(self) -> bool:
-        """Whether a round has begun that a quorum has not answered."""
-        return bool(self._rounds)
+        self.asked.append(token)
 
     def begin(self, heartbeat: int) -> None:
         """A round begins: it answers everybody who has asked so far."""
-        if self._asked:
-            self._rounds.append((heartbeat, self._asked))
-            self._asked = []
+        if self.asked:
+            self.under_way.append((heartbeat, self.asked))
+            self.asked = []
 
     def reached(self, heartbeat: int) -> list[object]:
         """A quorum has answered this heartbeat or later ones: the tokens that are answered by it."""
         tokens: list[object] = []
-        while self._rounds and self._rounds[0][0] <= heartbeat:
-            tokens += self._rounds.popleft()[1]
+        while self.under_way and self.under_way[0][0] <= heartbeat:
+            tokens += self.under_way.popleft()[1]
         return tokens
 
     def drop(self) -> list[object]:
         """All tokens: the replica leads no longer."""
-        tokens = self.reached(self._rounds[-1][0]) if self._rounds else []
-        tokens += self._asked
-        self._asked = []
+        tokens = self.reached(self.under_way[-1][0]) if self.under_way else []
+        tokens += self.asked
+        self.asked = []
         return tokens

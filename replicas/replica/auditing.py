@@ -127,6 +127,8 @@ class Auditing:
         self._end_ms = 0
         self._unseen: dict[int, None] | None = None  # objects that nobody has compared since
         self._hunt_until_ms = 0
+        self.busy = False
+        """Whether `work` may have anything to do."""
         self._verdict = ""
         self._notices: list[str] = []
         self._now_ms = now_ms
@@ -162,11 +164,6 @@ class Auditing:
 
     # --- as one of all
 
-    @property
-    def busy(self) -> bool:
-        """Whether `work` has anything to do."""
-        return bool(self._open or self._notices or self._verdict)
-
     def begin(self, machine: Machine, audit: Audit) -> None:
         """The machine has just applied this."""
         self._last = machine.applied
@@ -174,6 +171,7 @@ class Auditing:
             self._note_seen(machine, audit)
         if len(self._open) < OPEN_MAX:
             self._open.append(Inventory(machine, audit))
+            self.busy = True
 
     def _note_seen(self, machine: Machine, audit: Audit) -> None:
         """What was looked at since this replica is in doubt: when that is everything, there is nothing to wait for."""
@@ -196,6 +194,7 @@ class Auditing:
         if self._notices:
             output.notices += self._notices
             self._notices = []
+        self.busy = bool(self._open or self._verdict)
 
     def heard(self, source: int, account: Account) -> None:
         """What a replica, perhaps this one, has found."""
@@ -208,7 +207,7 @@ class Auditing:
         """Time has passed: some are not waited for any more."""
         self._now_ms = now_ms
         if self.doubted and now_ms >= self._end_ms:
-            self._verdict = self._doubt
+            self._verdict, self.busy = self._doubt, True
         for slot in self._slots.values():
             if slot.due_ms and now_ms >= slot.due_ms:
                 slot.due_ms = 0
@@ -243,18 +242,22 @@ class Auditing:
                 self._step_aside(_named(parts, inventory), inventory.slot, is_found=is_found)
             elif is_found and replica not in self._told:
                 self._told.add(replica)
-                self._notices.append(_of_another(replica, _named(parts, inventory), inventory.slot))
+                self._notice(_of_another(replica, _named(parts, inventory), inventory.slot))
         doubted = tuple(findings.undecided)
         if doubted and doubted not in self._doubted and (final or set(slot.accounts) >= set(members)):
             self._doubted.add(doubted)
-            self._notices.append(_undecided(sorted(accounts), len(members), findings.undecided, inventory))
+            self._notice(_undecided(sorted(accounts), len(members), findings.undecided, inventory))
+
+    def _notice(self, text: str) -> None:
+        self._notices.append(text)
+        self.busy = True
 
     def _step_aside(self, names: str, slot: int, *, is_found: bool) -> None:
         """It is this one: it serves nobody from now on, and ends when that is arranged and it is known where."""
         if not self.doubted:
             self.doubted = True
             self._end_ms = self._now_ms + HUNT_MS
-            self._notices.append(f"this replica serves nobody any more: it differs from the majority in {names}")
+            self._notice(f"this replica serves nobody any more: it differs from the majority in {names}")
         if is_found and not self._is_found:
             self._is_found = True
             self._end_ms = self._now_ms + LEAVE_MS

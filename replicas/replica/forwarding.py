@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replicas.replica.hosting import Hosting
+from replicas.replica.hosting import Hosting, Pending
 from replicas.replica.messages import Forward, Missed
 
 __all__ = ["Forwarding", "Streams"]
@@ -35,7 +35,8 @@ class Forwarding:
 
     def __init__(self, hosting: Hosting, now_ms: int, life: int) -> None:
         self._hosting = hosting
-        self._bodies: list[bytes] = []
+        self.unsent: list[bytes] = []
+        """What `take` has to pass on."""
         self._stream = life
         self._number = 0
         self._quiet_since_ms = now_ms
@@ -43,15 +44,15 @@ class Forwarding:
 
     def add(self, body: bytes) -> None:
         """A client's command, just noted as pending."""
-        self._bodies.append(body)
+        self.unsent.append(body)
 
     def clear(self) -> None:
         """There is another leader, or none: what is pending will be asked for anew."""
-        self._bodies.clear()
+        self.unsent.clear()
 
     def begin(self, now_ms: int) -> None:
         """A new stream, with all that is pending: there is a new leader, a new link to it, or a gap."""
-        self._bodies = list(self._hosting.pending)
+        self.unsent = list(self._hosting.pending)
         self._stream += 1
         self._number = 0
         self._quiet_since_ms = now_ms
@@ -63,30 +64,25 @@ class Forwarding:
         """
         self._broken = self._broken or stream == self._stream
 
-    def applied(self, body: bytes, now_ms: int) -> int | None:
-        """Apply has seen this command; if it was pending here, the stream flows. Returns as `Hosting.applied`."""
-        if not self._hosting.is_pending(body):
-            return None
-        self._quiet_since_ms = now_ms
-        return self._hosting.applied(body)
+    def applied(self, body: bytes, now_ms: int) -> Pending | None:
+        """Apply sees this command; if it was pending here, the stream flows. Returns as `Hosting.applied`."""
+        pending = self._hosting.applied(body)
+        if pending is not None:
+            self._quiet_since_ms = now_ms
+        return pending
 
     def mend(self, now_ms: int) -> None:
         """Time has passed: if the stream has run dry with something pending, it has a gap, too."""
         if self._broken:
             self.begin(now_ms)
-        elif not self._hosting.pending_count or self._bodies:
+        elif not self._hosting.pending_count or self.unsent:
             self._quiet_since_ms = now_ms
         elif now_ms - self._quiet_since_ms >= RETRY_MS:
             self.begin(now_ms)
 
-    @property
-    def due(self) -> bool:
-        """Whether `take` has something."""
-        return bool(self._bodies)
-
     def take(self) -> list[Forward]:
         """The commands of this turn in as few messages as their size allows, in the order they came."""
-        bodies, self._bodies = self._bodies, []
+        bodies, self.unsent = self.unsent, []
         forwards: list[Forward] = []
         start = size = 0
         for index, body in enumerate(bodies):

@@ -154,16 +154,18 @@ class Hosting:
         """What is known of these bytes, if they are on their way from here."""
         return self._pending.get(body)
 
-    def applied(self, body: bytes) -> int | None:
-        """Apply has seen these bytes, wherever they came from. Returns the connection here that sent them, if any."""
+    def applied(self, body: bytes) -> Pending | None:
+        """Apply sees these bytes, wherever they came from. What is known of them, if they were on their way from here:
+        without the connection, if that has ended.
+        """
         pending = self._pending.pop(body, None)
         if pending is None or pending.connection is None:
-            return None
+            return pending
         link = self._links.get(pending.connection)
         if link is None:
-            return None
+            return Pending(None, pending.call)
         link.pending -= 1
-        return pending.connection
+        return pending
 
     @property
     def pending(self) -> Iterator[bytes]:

@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.wire.messages import ToClient
 from replicas.paxos.types import Ballot, Configuration, Record
@@ -59,9 +60,9 @@ SnapshotWork: TypeAlias = BeginSnapshot | SnapshotChunk | FinishSnapshot | Serve
 """To be done in order, beside everything else: no turn of the loop waits for it."""
 
 
+@dataclass(slots=True, init=False)
 class ReplicaOutput:
-    """What the shell does next. Nearly every turn has the first five alone, so the other lists are made when somebody
-    looks at them.
+    """What the shell does next.
 
     `send_after_sync` leaves only when `persist`, and that of every earlier output, is durable; then `synced(batch)` is
     called. Everything else may go at once.
@@ -79,7 +80,7 @@ class ReplicaOutput:
     faults: list[Exception]
     """Objects of ours that broke, for the log. Each is quarantined already."""
     snapshot: list[SnapshotWork]
-    links: dict[int, str] | None = None
+    links: dict[int, str] | None
     """When there is news of them: all other replicas to be linked with from now on, and where they listen."""
     processes: dict[int, int]
     """Sessions whose processes run on this machine, by their numbers: when one ends, `Replica.process_ended` is to be
@@ -88,7 +89,7 @@ class ReplicaOutput:
     """(host, message), before anything is written: see `Running`."""
     notices: list[str]
     """For the log: what an operator would like to know."""
-    verdict: str = ""
+    verdict: str
     """Why this replica's state cannot be right, as one sentence. Nothing else of this output, nor of any later one, may
     leave: it is to be kept in the directory (`marks.Mark`), and the process ends."""
 
@@ -98,37 +99,23 @@ class ReplicaOutput:
         self.send_now = []
         self.send_after_sync = []
         self.to_clients = []
-
-    def __getattr__(self, name: str) -> Any:
-        if name not in _RARE:
-            raise AttributeError(name)
-        made = _RARE[name]()
-        setattr(self, name, made)
-        return made
+        self.hang_up = []
+        self.faults = []
+        self.snapshot = []
+        self.links = None
+        self.processes = {}
+        self.to_hosts = []
+        self.notices = []
+        self.verdict = ""
 
     @property
     def is_plain(self) -> bool:
-        """Whether there are messages and records, and nothing else."""
-        return len(self.__dict__) == _USUAL
+        """Whether there are messages and records at most, as in nearly every turn."""
+        if self.to_hosts or self.hang_up or self.snapshot or self.processes or self.notices or self.faults:
+            return False
+        return self.links is None and not self.verdict
 
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
-        if self.to_clients or self.send_now or self.persist or self.send_after_sync:
-            return False
-        return self.is_plain or not (
-            self.processes
-            or self.to_hosts
-            or self.hang_up
-            or self.snapshot
-            or self.notices
-            or self.faults
-            or self.verdict
-            or self.links is not None
-        )
-
-
-_USUAL: Final = len(ReplicaOutput().__dict__)
-_RARE: Final[dict[str, type]] = {
-    "hang_up": list, "faults": list, "snapshot": list, "notices": list, "processes": dict, "to_hosts": list,
-}  # fmt: skip
+        return not (self.to_clients or self.send_now or self.persist or self.send_after_sync) and self.is_plain

@@ -43,7 +43,7 @@ def said(forwards: list[Forward]) -> list[bytes]:
 def test_all_goes_in_order_and_each_message_has_its_limits(sizes: list[int]) -> None:
     bodies = [index.to_bytes(4, "big") + bytes(size - 4) for index, size in enumerate(sizes)]
     _, forwarding = passing(bodies)
-    assert forwarding.due
+    assert forwarding.unsent
     forwards = forwarding.take()
     assert said(forwards) == bodies
     assert [forward.number for forward in forwards] == list(range(len(forwards)))
@@ -56,25 +56,25 @@ def test_all_goes_in_order_and_each_message_has_its_limits(sizes: list[int]) -> 
     for before, after in itertools.pairwise(forwards):
         together = [*before.bodies, after.bodies[0]]
         assert len(together) > FORWARD_BODIES_MAX or sum(map(len, together)) > FORWARD_BYTES_MAX, "as few as may be"
-    assert not forwarding.due
+    assert not forwarding.unsent
     assert forwarding.take() == []
 
 
 def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> None:
     hosting, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
-    assert forwarding.applied(b"two", RETRY_MS - 1) == 1
+    assert forwarding.applied(b"two", RETRY_MS - 1).connection == 1
     forwarding.mend(2 * RETRY_MS - 2)
-    assert not forwarding.due, "it flows: something was applied a moment ago"
+    assert not forwarding.unsent, "it flows: something was applied a moment ago"
     forwarding.mend(2 * RETRY_MS - 1)
     (again,) = forwarding.take()
     assert again.bodies == (b"one", b"three")
     assert again.number == 0
     assert again.stream > first.stream
     for body in (b"one", b"three"):
-        assert forwarding.applied(body, 2 * RETRY_MS) == 1
+        assert forwarding.applied(body, 2 * RETRY_MS).connection == 1
     forwarding.mend(9 * RETRY_MS)
-    assert not forwarding.due, "nothing is pending"
+    assert not forwarding.unsent, "nothing is pending"
     assert not hosting.pending_count
 
 
@@ -137,21 +137,21 @@ def test_a_stream_with_a_gap_begins_again_soon_and_once() -> None:
     _, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
     forwarding.missed(lost.stream)
-    assert not forwarding.due, "not as fast as a leader can say so"
+    assert not forwarding.unsent, "not as fast as a leader can say so"
     forwarding.mend(20)
     (again,) = forwarding.take()
     assert (again.number, again.bodies) == (0, (b"one",))
     assert again.stream > lost.stream
     forwarding.missed(lost.stream)
     forwarding.mend(40)
-    assert not forwarding.due, "that gap was mended"
+    assert not forwarding.unsent, "that gap was mended"
 
 
 def test_a_gap_is_mended_although_nothing_is_pending_any_more() -> None:
     """Or the next command would come after it, too."""
     hosting, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
-    assert forwarding.applied(b"one", 1) == 1
+    assert forwarding.applied(b"one", 1).connection == 1
     forwarding.missed(lost.stream)
     forwarding.mend(20)
     hosting.add(b"two", 1)

@@ -8,7 +8,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.nonces import marked, nonce
-from replicas.replica import alone, sparing
+from replicas.replica import sparing
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -73,8 +73,6 @@ def test_whoever_asks_finds_it_free(at: str, known: str, operation: str, argumen
     if known == "only now":
         group.replicas[replica].client_said(8, attach, codec.encode(attach))
     call = wire.Call(other, 0, 1, 1, operation, arguments, False)
-    group.replicas[replica]._hosting.link(8).unasked = 10
-    assert alone.called(group.replicas[replica], 8, call, codec.encode(call)) is None
     group.say(replica, 8, call)
     group.pass_ms(300)
     assert [reply.value for reply in group.replies(8)] == [answer]

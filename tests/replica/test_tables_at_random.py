@@ -66,7 +66,8 @@ class Clients:
                 self.pending[nonce] = connection
             case _:
                 sent = self.pending.pop(nonce, None)
-                assert hosting.applied(nonce) == (sent if sent in self.connections else None)
+                found, _ = hosting.applied(nonce) or (None, None)
+                assert found == (sent if sent in self.connections else None)
 
     def _is_at(self, session: int, connection: int) -> None:
         self.where = {known: at for known, at in self.where.items() if at != connection and known != session}

@@ -28,8 +28,8 @@ BUGS: Final = (
     Bug(
         "a promise is not persisted",
         f"{_PAXOS}acceptor:Acceptor.promise",
-        "self._persist.append(Promised(ballot))",
-        "self._persist += []",
+        "self.unsealed.append(Promised(ballot))",
+        "self.unsealed += []",
         _PLAIN,
     ),
     Bug(

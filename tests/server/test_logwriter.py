@@ -26,13 +26,8 @@ class Disk:
         self.entered = threading.Semaphore(0)
         self.inside = 0
         self.error: StorageFailed | None = None
-        self._batch: list[int] = []
-
-    def append(self, records: list[int]) -> None:
-        self._batch = list(records)
 
     def sync(self, records: Sequence[int] = ()) -> None:
-        self._batch = list(records) or self._batch
         self.inside += 1
         assert self.inside == 1, "two syncs in flight"
         self.entered.release()
@@ -40,7 +35,7 @@ class Disk:
         self.inside -= 1
         if self.error is not None:
             raise self.error
-        self.durable.append(self._batch)
+        self.durable.append(list(records))
 
 
 class Bench:

@@ -26,7 +26,7 @@ from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot, Configuration
 from replicas.replica.acquaintance import REMOVED, Objection
 from replicas.replica.formation import FormationStatus
-from replicas.replica.messages import ConfirmKeepalive, Forward
+from replicas.replica.messages import ConfirmKeepalive, Forward, codec
 
 SECRET = bytes(range(32))
 STATUS = FormationStatus(0, ("a", "b"), b"i", Configuration("", 0, (), b""))
@@ -165,7 +165,7 @@ def test_a_proposal_is_acknowledged_on_the_connection_that_it_came_on() -> None:
         await leader.until(lambda: leader.ups == [2])
         leader.peers.send(2, ConfirmKeepalive(7, 1))
         await follower.until(lambda: follower.heard)
-        follower.peers.acknowledge(1, accepted(1))
+        follower.peers.send_synced([(1, accepted(1))])
         await leader.until(lambda: leader.heard)
         assert leader.heard == [(2, accepted(1))]
         leader.close()
@@ -185,10 +185,10 @@ def test_a_leader_of_version_0_1_0_is_answered_by_link() -> None:
         await leader.until(lambda: leader.ups == [2])
         leader.peers.send(2, ConfirmKeepalive(7, 1))
         await follower.until(lambda: follower.heard)
-        follower.peers.acknowledge(1, accepted(1))  # no link yet: dropped
+        follower.peers.send_synced([(1, accepted(1))])  # no link yet: dropped
         follower.peers.link({1: address})
         await follower.until(lambda: follower.ups == [1])
-        follower.peers.acknowledge(1, accepted(2))
+        follower.peers.send_synced([(1, accepted(2))])
         await leader.until(lambda: leader.heard)
         assert leader.heard == [(2, accepted(2))]
         leader.close()
@@ -204,7 +204,7 @@ def test_nothing_but_acknowledgements_comes_back(caplog: pytest.LogCaptureFixtur
         await first.until(lambda: first.ups == [2])
         first.peers.send(2, ConfirmKeepalive(7, 1))
         await second.until(lambda: second.heard)
-        second.peers.acknowledge(1, ConfirmKeepalive(7, 2))
+        second.peers._came[1].send(codec.encode(ConfirmKeepalive(7, 2)))
         await first.until(lambda: first.ups == [2, 2])
         assert first.heard == []
         first.close()

@@ -57,8 +57,6 @@ class ConsensusProgram:
         self, replica: int, configuration: Configuration, agreement: Agreement, luck: random.Random, habits: Habits
     ) -> None:
         self.replica = replica
-        self.comes_alone = False
-        self.said = None
         self.disk = RecordDisk(luck, lambda entry: agreement.evidence.durable(replica, entry))
         self.core: Paxos | None = None
         self.applied = 0
@@ -129,9 +127,6 @@ class ConsensusProgram:
 
     def heal(self) -> None:
         """Its disk has no ills of its own."""
-
-    def lined_up(self) -> None:
-        """Clients are not simulated here."""
 
     def arrived(self, source: int, message: Any) -> bool:
         match message:

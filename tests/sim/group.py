@@ -37,7 +37,6 @@ from replicas.storage import (
     StorageFailed,
     StorageRefused,
 )
-from tests.sim import alone
 from tests.sim.disk import PowerCut, SimulatedDisk
 from tests.sim.forming import Forming, formation_of, formed_record
 from tests.sim.host import Gone
@@ -86,10 +85,6 @@ class _Connection:
 class GroupProgram:
     """One replica of a group. Outlives crashes: the disk is in it."""
 
-    straight = False
-    """Whether a command that comes alone goes the straight way, as in the daemon. It leads to the same world; bugs that
-    are planted in the general way are looked for without it."""
-
     def __init__(
         self,
         replica: int,
@@ -101,8 +96,6 @@ class GroupProgram:
         seen: Counter[str] | None = None,
     ) -> None:
         self.replica = replica
-        self.comes_alone = False
-        self.said: ReplicaOutput | None = None
         self.disk = SimulatedDisk(random.Random(luck.random()))
         self.core: Replica | Forming | None = None
         self.audit_ms = 0
@@ -286,19 +279,8 @@ class GroupProgram:
             case FormationStatus():
                 self._answer(core, source, message)
             case _:
-                if self.straight and self.comes_alone and isinstance(core, Replica):
-                    self.said = alone.peer_said(core, source, message)
-                if self.said is None:
-                    core.peer_said(source, message)
-                else:
-                    self._seen[f"alone: {type(message).__name__}"] += 1
+                core.peer_said(source, message)
         return True
-
-    def lined_up(self) -> ReplicaOutput | None:
-        said = alone.lined_up(self.core) if self.straight and isinstance(self.core, Replica) else None
-        if said is not None:
-            self._seen["alone: a few"] += 1
-        return said
 
     def _answer(self, core: Replica | Forming, source: int, status: FormationStatus) -> None:
         if isinstance(core, Forming):
@@ -328,12 +310,7 @@ class GroupProgram:
     def _hear(self, core: Replica, message: ToReplica) -> None:
         """The next words on a client's connection."""
         said: Any = codec.decode(message.body)
-        if self.straight and self.comes_alone:
-            self.said = alone.client_said(core, message.connection, said, message.body)
-        if self.said is None:
-            core.client_said(message.connection, said, message.body)
-        else:
-            self._seen["alone: Call"] += 1
+        core.client_said(message.connection, said, message.body)
 
     def _greet(self, core: Replica, connection: int, known: _Connection) -> None:
         """What a Welcome says, as far as it is used here."""

@@ -20,14 +20,6 @@ from tests.sim.network import Network, evenly
 class Program(Protocol):
     """What a host runs. It outlives crashes: its disk is in it."""
 
-    comes_alone: bool
-    """Whether this turn brings one message and no more."""
-    said: Any
-    """What came of that message, where the core has taken it in a straight line; else None, and `take` says it."""
-
-    def lined_up(self) -> Any:
-        """What the core says in a straight line of all that this turn has brought, if it does."""
-
     def boot(self, now_ms: int) -> Any:
         """A new core from what the disk holds."""
 
@@ -142,7 +134,6 @@ class Host:
         self._started_us = self._kernel.now_us
         self._kernel.note(f"start {self.number}")
         self._life += 1
-        self.program.said = None
         self._inbox, self._unsynced, self._syncing = [], [], []
         self._turn_due = False
         self._timer_us = -1
@@ -271,7 +262,6 @@ class Host:
         try:
             self.core.tick(self.now_ms())
             inbox, self._inbox = self._inbox, []
-            self.program.comes_alone = len(inbox) == 1
             for action in inbox:
                 action()
             self._take()
@@ -282,13 +272,9 @@ class Host:
     def _take(self) -> None:
         if self.armed is not None:
             self._reach("stepped")
-        output, self.program.said = self.program.said, None
-        if output is None:
-            output = self.program.lined_up()
-        if output is None:
-            due = self.core.due
-            output = self.core.take()
-            assert due or output.is_empty, "the core says what it does not own to"
+        due = self.core.due
+        output = self.core.take()
+        assert due or output.is_empty, "the core says what it does not own to"
         if self.armed is not None:
             self._reach("taken")
         assert (output.batch > 0) == bool(output.persist), "a batch number exactly when there is something to persist"

@@ -98,7 +98,7 @@ def _leadership_is_sound(core: Paxos) -> None:
     assert leadership.followers.keys() | {core.replica} == set(core.configuration.ids)
     assert sum(leadership._window) == leadership._window_bytes
     rounds = core._confirmations
-    latest = rounds._rounds[-1][0] if rounds.under_way else 0
+    latest = rounds.under_way[-1][0] if rounds.under_way else 0
     assert latest <= leadership.heartbeat, f"{own} waits for heartbeat {latest}, and was never there in this reign"
     for member, follower in leadership.followers.items():
         assert max(follower.acked, follower.sent) <= leadership.last, f"{own}: {member} has what nobody has proposed"

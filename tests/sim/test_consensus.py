@@ -237,5 +237,5 @@ def test_references_are_counted_wherever_they_hang() -> None:
     simulation.run()
     core = simulation.hosts[1].core
     before = references(core)
-    core._confirmations._rounds.append((1, [object()] * 100))
+    core._confirmations.under_way.append((1, [object()] * 100))
     assert references(core) == before + 103

@@ -3,16 +3,12 @@
 
 from __future__ import annotations
 
-import pytest
-
-from tests.sim.group import GroupProgram
 from tests.sim.running import run_group
 
 
-def test_clients_keep_what_they_were_promised(group_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_keep_what_they_were_promised(group_seed: int) -> None:
     """Mutual exclusion under leases, fences never twice, items exactly once while their takers live, nobody
     forgotten."""
-    monkeypatch.setattr(GroupProgram, "straight", group_seed % 2 == 1)
     run_group(group_seed)
 
 

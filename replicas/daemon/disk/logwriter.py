@@ -36,7 +36,6 @@ thread takes a third more CPU all that time: for 0.1 s after 10 ms, and for 10 s
 class DurableLog(Protocol):
     """The part of the storage that this file uses."""
 
-    def append(self, records: list[Any]) -> None: ...
     def sync(self, records: Iterable[Any] = ()) -> None: ...
 
 
@@ -94,11 +93,6 @@ class LogWriter:
         """Whether all that was added is durable."""
         return not self._writing and not self._next.records and not self._next.messages
 
-    @property
-    def due(self) -> bool:
-        """Whether `go` would write something now."""
-        return not self._writing and bool(self._next.records or self._next.messages)
-
     def add(self, batch: int, records: list[Any], messages: list[tuple[int, PeerMessage]]) -> None:
         """Records of this turn (batch 0: none), and the messages that may leave when they are durable."""
         if records:
@@ -117,36 +111,22 @@ class LogWriter:
             whether a batch was made durable before the return.
 
         """
-        if self._writing or self.broken or not (self._next.records or self._next.messages):
+        batch = self._next
+        if not (batch.records or batch.messages) or self._writing or self.broken:
             return False
-        batch, self._next = self._next, _Batch()
-        if self._log is None or not batch.records:
-            self._done(batch)
-            return True
-        now_s = self._loop.time()
-        if now_s >= self.slow_until_s:
-            return self._write_here(batch, now_s)
-        self._writing = True
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._write_batches, name="dthreading-log", daemon=True)
-            self._thread.start()
-        self._work.put(batch)
-        return False
-
-    def write_alone(self, records: list[Any]) -> bool:
-        """Make these durable before the return, where nothing else waits. False: they are to be added."""
-        if self._log is None:
-            return True
-        waits = self._writing or self.broken or self._next.records or self._next.messages
-        began_s = self._loop.time()
-        if waits or began_s < self.slow_until_s:
-            return False
-        try:
-            self._log.sync(records)
-        except StorageFailed as error:
-            self._give_up(error)
-            return False
-        self._note_pace(began_s)
+        self._next = _Batch()
+        if batch.records and self._log is not None:
+            began_s = self._loop.time()
+            if began_s < self.slow_until_s:
+                self._write_beside(batch)
+                return False
+            try:
+                self._log.sync(batch.records)
+            except StorageFailed as error:
+                self._give_up(error)
+                return False
+            self._note_pace(began_s)
+        self._synced(batch.number, batch.messages)
         return True
 
     def close(self) -> None:
@@ -156,16 +136,6 @@ class LogWriter:
             self._thread.join(CLOSE_S)
             self._thread = None
 
-    def _write_here(self, batch: _Batch, began_s: float) -> bool:
-        try:
-            self._write(batch)
-        except StorageFailed as error:
-            self._give_up(error)
-            return False
-        self._note_pace(began_s)
-        self._done(batch)
-        return True
-
     def _note_pace(self, began_s: float) -> None:
         ended_s = self._loop.time()
         took_s = ended_s - began_s
@@ -174,16 +144,19 @@ class LogWriter:
         if took_s > SLOW_S:
             self.slow_until_s = ended_s + SLOW_FOR_S * took_s**2
 
-    def _write(self, batch: _Batch) -> None:
-        assert self._log is not None
-        self._log.append(batch.records)
-        self._log.sync()
+    def _write_beside(self, batch: _Batch) -> None:
+        self._writing = True
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._write_batches, name="dthreading-log", daemon=True)
+            self._thread.start()
+        self._work.put(batch)
 
     def _write_batches(self) -> None:
+        assert self._log is not None
         while (batch := self._work.get()) is not None:
             began_s = self._loop.time()
             try:
-                self._write(batch)
+                self._log.sync(batch.records)
             except StorageFailed as error:
                 self._loop.call_soon_threadsafe(self._give_up, error)
                 return
@@ -195,9 +168,6 @@ class LogWriter:
     def _written(self, batch: _Batch, took_s: float) -> None:
         self.took.add(took_s)
         self._writing = False
-        self._done(batch)
-
-    def _done(self, batch: _Batch) -> None:
         if not self.broken:
             self._synced(batch.number, batch.messages)
 

@@ -18,7 +18,6 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import limits, silence
 from dthreading.wire.auth import Acceptor
 from dthreading.wire.codec import check_ints_of_caller, decode, encode
-from dthreading.wire.framing import frame
 from dthreading.wire.messages import (
     COMMANDS,
     Answer,
@@ -128,15 +127,6 @@ class Clients:
         if len(body) > limits.FRAME_BYTES_MAX:
             body = encode(_instead_of(message, len(body)))
         connection.send(body)
-
-    def answer(self, number: int, reply: ToClient) -> None:
-        """`send`, and that at once."""
-        connection = self._clients.get(number)
-        if connection is not None:
-            body = encode(reply)
-            if len(body) > limits.FRAME_BYTES_MAX:
-                body = encode(_instead_of(reply, len(body)))
-            connection.say(frame(body))
 
     def process(self, number: int) -> int:
         """The number of the process at the other end; 0: unknown."""

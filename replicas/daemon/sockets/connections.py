@@ -36,14 +36,12 @@ class Outgoing:
     A turn of the daemon sets `held` and flushes when it sees fit; outside of turns what was said leaves soon by itself.
     """
 
-    __slots__ = ("_soon", "_waiting", "crowded", "held")
+    __slots__ = ("_soon", "_waiting", "held")
 
     def __init__(self, soon: Callable[[Callable[[], None]], object]) -> None:
         self._soon = soon
         self._waiting: list[Connection] = []
         self.held = False
-        self.crowded = False
-        """Whether several frames have come at once since the last turn: what they ask for goes into one sync."""
 
     def add(self, connection: Connection) -> None:
         """`connection` got its first frame since the last flush."""
@@ -205,10 +203,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         try:
-            bodies = self._decoder.feed(shared_buffer[:nbytes])
-            if len(bodies) > 1:
-                self._outgoing.crowded = True
-            for body in bodies:
+            for body in self._decoder.feed(shared_buffer[:nbytes]):
                 if self.closed:
                     return
                 self.got(body)

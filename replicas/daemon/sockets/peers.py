@@ -22,13 +22,12 @@ from dthreading.wire.messages import Rejected
 from replicas.daemon.journal import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.linking import Dialer, Introduction, LinkHost, introductions
+from replicas.paxos.messages import Accept, Accepted
 from replicas.replica.acquaintance import LATER, MET_MAX, Objection
 from replicas.replica.formation import FormationStatus
 from replicas.replica.messages import PeerMessage, codec
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from replicas.daemon.journal import LogLimiter
     from replicas.daemon.loop import Loop
     from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -112,25 +111,21 @@ class Peers:
                 continue
             if message is not encoded:
                 encoded, framed = message, frame(codec.encode(message))
-            link.put(framed)
-
-    def acknowledge(self, replica: int, message: PeerMessage) -> None:
-        """`send`, at once and the way that the proposal came: where both ends speak in turn, the kernels have no need
-        of packets that say no more than that another one has arrived.
-        """
-        came = self._came.get(replica)
-        if came is not None and came.both_ways and not came.closed:
-            came.say(frame(codec.encode(message)))
-        else:
-            self.send(replica, message)
-
-    def tell_all(self, replicas: Iterable[int], message: PeerMessage) -> None:
-        """`send` to each of these, at once."""
-        framed = frame(codec.encode(message))
-        for replica in replicas:
-            dialer = self._dialers.get(replica)
-            if dialer is not None and (link := dialer.link) is not None and not link.clogged:
+            if type(message) is Accept:  # it has all that this turn proposes, so there is nothing to wait for
                 link.say(framed)
+            else:
+                link.put(framed)
+
+    def send_synced(self, messages: list[tuple[int, PeerMessage]]) -> None:
+        """What has waited for the disk. An acknowledgement leaves at once, the way that the proposal came: where both
+        ends speak in turn, the kernels need no packets that say only that another one has arrived.
+        """
+        for replica, message in messages:
+            came = self._came.get(replica)
+            if type(message) is Accepted and came is not None and came.both_ways and not came.closed:
+                came.say(frame(codec.encode(message)))
+            else:
+                self.send(replica, message)
 
     def close(self) -> None:
         """End all links and dial no more."""

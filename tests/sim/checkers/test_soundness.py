@@ -54,10 +54,10 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     ),
     "has proposed beyond": lambda core, _: setattr(core.paxos._leadership, "barrier", core.paxos.chosen - 1),
     "which changes no members": lambda core, _: _is_barred(core),
-    "was never there in this reign": lambda core, _: core.paxos._confirmations._rounds.append((10**6, ["read"])),
+    "was never there in this reign": lambda core, _: core.paxos._confirmations.under_way.append((10**6, ["read"])),
     "somebody waits for its word": lambda core, _: _does_not_lead(core) or core.paxos._confirmations.ask("read"),
     "a round of its reign is under way": lambda core, _: (
-        _does_not_lead(core) or core.paxos._confirmations._rounds.append((1, ["read"]))
+        _does_not_lead(core) or core.paxos._confirmations.under_way.append((1, ["read"]))
     ),
     "knows a LEADS above its promise": lambda core, _: core.paxos.reigned(Ballot(99, 1)),
     "which is gone": lambda core, session: core._hosting._links.pop(core._hosting.connection(session) or 0),
