@@ -26,6 +26,7 @@ NAMES = (
     "footprint",
     "bounded",
     "idle",
+    "page",
     "encrypted",
     "distance",
     "failover",

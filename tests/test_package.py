@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from replicas.daemon.page.serving import FILES
+
 pytest.importorskip("hatchling", reason="the build back end belongs to the development set-up")
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -50,6 +52,7 @@ def test_the_wheel_has_two_packages_and_a_plugin(wheel: zipfile.ZipFile) -> None
         path.relative_to(ROOT).as_posix() for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("*.py")
     }
     assert here <= set(wheel.namelist())
+    assert {f"replicas/daemon/page/{name}" for name, _ in FILES.values()} <= set(wheel.namelist())
 
 
 def test_a_client_needs_msgpack_alone(wheel: zipfile.ZipFile) -> None:

@@ -18,10 +18,12 @@ from dthreading.commands import (
     locks,
     members,
     objects,
+    page,
     release,
     secret,
     sessions,
     status,
+    top,
     why,
 )
 from dthreading.commands.output import complain
@@ -99,6 +101,8 @@ def make_parser() -> argparse.ArgumentParser:
     locks.add_parser(commands, common)
     lock.add_parser(commands, reaching)
     why.add_parser(commands, common)
+    top.add_parser(commands, common)
+    page.add_parser(commands, reaching)
     sessions.add_parser(commands, common)
     release.add_parser(commands, common)
     delete.add_parser(commands, common)

@@ -11,16 +11,13 @@ from dthreading.commands.finding import look, meant
 from dthreading.commands.output import complain, harmless, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.listing import by_urgency, state_of
 
-__all__ = ["add_parser", "by_urgency"]
+__all__ = ["add_parser"]
 
 OBJECT_COLUMNS: Final = ("kind", "name", "namespace", "state", "held by, then waiting", "waiting")
 _PROJECT_COLUMNS: Final = tuple("project" if column == "namespace" else column for column in OBJECT_COLUMNS)
 """Of the embedded group, where the namespace is a project or one of its files."""
-_COMMON_KEYS: Final = frozenset(
-    {"kind", "name", "namespace", "project", "lifetime", "attached", "holders", "waiting", "waiters", "fault"}
-)
-"""What every object says; whatever else it says of itself is its state."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
@@ -70,7 +67,7 @@ def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) ->
                 known["kind"],
                 known["name"],
                 known[columns[2]],
-                "broken: " + known["fault"] if known["fault"] else _state(known),
+                "broken: " + known["fault"] if known["fault"] else state_of(known) or "-",
                 holders[0] if holders else "-",
                 str(known["waiting"] or "-"),
             )
@@ -84,12 +81,3 @@ def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) ->
         print_table(columns, rows)
     else:
         say("no objects: all are in their initial state, and nobody uses one")
-
-
-def by_urgency(objects: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The longest lines first, then what is held: where a group stands still, it is one of these."""
-    return sorted(objects, key=lambda known: (-known["waiting"], not known["holders"]))
-
-
-def _state(known: dict[str, Any]) -> str:
-    return " ".join(f"{key}={value}" for key, value in known.items() if key not in _COMMON_KEYS) or "-"

@@ -7,10 +7,10 @@ import difflib
 import json
 import sys
 import unicodedata
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-__all__ = ["complain", "harmless", "lasting", "nearest", "print_json", "print_table", "say", "who"]
+__all__ = ["complain", "cut", "harmless", "lasting", "nearest", "print_json", "print_table", "say", "table_of", "who"]
 
 _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
 """Each is used from twice itself on."""
@@ -40,12 +40,25 @@ def _plain(value: object) -> object:
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    """On standard output."""
+    print(*table_of(columns, rows), sep="\n")
+
+
+def table_of(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
     """Columns as wide as they need; names and labels come from clients, so nothing in them may move the cursor."""
     table = [[column.upper() for column in columns], *([harmless(cell) for cell in row] for row in rows)]
     widths = [_width([_places(row[at]) for row in table]) for at in range(len(columns))]
     for row in table:
         cells = (cell + " " * (width - _places(cell)) for cell, width in zip(row, widths, strict=True))
-        print("  ".join(cells).rstrip())
+        yield "  ".join(cells).rstrip()
+
+
+def cut(line: str, places: int) -> str:
+    """As much of it as a terminal has places for."""
+    line = line[:places]
+    while _places(line) > places:
+        line = line[:-1]
+    return line
 
 
 def _width(places: list[int]) -> int:

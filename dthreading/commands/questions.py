@@ -17,8 +17,8 @@ from dthreading.connection import asking, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 __all__ = [
-    "Refusal", "ask_all", "ask_one", "best_answer", "failure", "in_order", "is_same", "settings_of", "tell_silent",
-    "warn_of_age", "why_not",
+    "Refusal", "ask_all", "ask_one", "best_answer", "failure", "in_order", "is_same", "settings_of", "showing",
+    "tell_silent", "warn_of_age", "why_not",
 ]  # fmt: skip
 
 
@@ -157,6 +157,16 @@ def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """
     answers = [answer for answer in everybody if "error" not in answer]
     return sorted(answers, key=lambda answer: (answer.get("role") == "leader", answer.get("applied", 0)), reverse=True)
+
+
+def showing(settings: Settings) -> list[dict[str, Any]] | str:
+    """The status of the replicas that can give an overview, who knows best first; or why there is none."""
+    everybody = ask_all(settings)
+    answers = in_order(everybody)
+    if not answers:
+        return "; ".join(dict.fromkeys(failure(answer["address"], answer["error"]) for answer in everybody))
+    able = [answer for answer in answers if answer.get("shows") and answer["cluster"]]
+    return able or "the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`"
 
 
 def warn_of_age(answer: dict[str, Any]) -> None:

@@ -6,14 +6,16 @@ holder waits himself.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
-from dthreading.commands.finding import add_name, described, find_one
+from dthreading.commands import trace
+from dthreading.commands.finding import add_name, described, find_one, refuse
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import ask_one, settings_of
 from dthreading.config import Settings
+from dthreading.wire.listing import chain_of, holders_of
 
 __all__ = ["add_parser"]
 
@@ -30,18 +32,26 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Add the command to those of `dthreading`."""
     asking = commands.add_parser("why", parents=[common], help=ABOUT, description=ABOUT)
     add_name(asking)
+    picture = "record who holds and who waits, and write it there, as Perfetto and Chrome's tracing open it"
+    asking.add_argument("--trace", metavar="FILE", help=picture)
+    lasts = f"with --trace: for so long, or until Ctrl-C (default {trace.RECORDED_S:g})"
+    asking.add_argument("--for", dest="seconds", type=float, metavar="SECONDS", help=lasts)
     asking.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
+    if arguments.seconds is not None and (arguments.trace is None or not arguments.seconds >= 0):
+        return refuse("--for takes the seconds for which --trace FILE records")
     found = find_one(settings, arguments)
     if isinstance(found, int):
         return found
     answer, known = found
+    if arguments.trace is not None:
+        return trace.record(settings, answer, known, arguments)
     _locate(settings, answer, known)
     everything = ask_one(settings, answer["asked"], "locks", "")
-    chain = list(_chain(known, [] if isinstance(everything, str) else everything))
+    chain = list(chain_of(known, [] if isinstance(everything, str) else everything))
     if arguments.json:
         waits_for = [{key: each[key] for key in ("kind", "namespace", "name", "holders")} for each in chain]
         print_json({"asked": answer["asked"], "object": known, "holder_waits_for": waits_for})
@@ -55,9 +65,7 @@ def _locate(settings: Settings, answer: dict[str, Any], known: dict[str, Any]) -
     """Adds to holders and waiters the lines where they stand, as `places`. Each program is asked by way of the replica
     that it is connected to, which that one alone knows.
     """
-    if known.get("thread"):  # of a lock, which has one holder
-        for holder in known["holders"]:
-            holder["thread"] = known["thread"]
+    known["holders"] = holders_of(known)
     parties = [party for party in (*known["holders"], *known["waiters"]) if party.get("thread")][:ASKED_MAX]
     servers = [answer["asked"], *(server for server in answer["servers"] if server != answer["address"])]
 
@@ -71,26 +79,6 @@ def _locate(settings: Settings, answer: dict[str, Any], known: dict[str, Any]) -
     if parties:
         with ThreadPoolExecutor(len(parties)) as pool:
             list(pool.map(ask, parties))
-
-
-def _chain(known: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """What the holder of a lock waits for, what the holder of that does, and so on; the last one may be among those
-    before it, and then none of them goes on.
-    """
-    waits = {
-        (waiter["session"], waiter["thread"]): each
-        for each in everything
-        for waiter in each["waiters"]
-        if waiter["thread"]
-    }
-    seen = []
-    while known["holders"] and (place := (known["namespace"], known["name"])) not in seen:
-        seen.append(place)
-        following = waits.get((known["holders"][0]["session"], known.get("thread")))
-        if following is None:
-            return
-        yield following
-        known = following
 
 
 def _told(known: dict[str, Any], chain: list[dict[str, Any]]) -> Iterator[str]:

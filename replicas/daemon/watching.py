@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Looks once a second at how this replica and its group fare: finds out what its worries are made of, has the log tell
-them (`outages.py`), tells a supervisor that this replica's loop turns, and has old garbage looked for.
+them (`outages.py`), keeps the last hour's events, tells a supervisor that this replica's loop turns, and has old
+garbage looked for.
 """
 
 from __future__ import annotations
 
 import os
 import time
+from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.worries import Kind, Worry, worries_of
@@ -30,8 +32,11 @@ QUIET_ELECTIONS: Final = 5
 """Without a leader each member asks the others for their votes several times within so many election timeouts, and each
 answers."""
 
-FORCED_S: Final = 3600.0
-"""For so long the status tells of what an operator has forced: who hears of its effects looks within the hour."""
+RECENT_S: Final = 3600.0
+"""For so long it is told what has happened, or was forced: who hears of its effects looks within the hour."""
+
+EVENTS_MAX: Final = 50
+"""Kept of each kind, so that a thousand lost sessions do not hide the election before them."""
 
 
 class Watching:
@@ -48,6 +53,7 @@ class Watching:
         """The state, while no object of it is known to be broken: to look takes a walk through all of them."""
         self._forced = 0, float("-inf")
         """How often operators have used force, and when that was last seen to grow."""
+        self._events: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
 
     def start(self) -> None:
         """Look from now on."""
@@ -74,14 +80,28 @@ class Watching:
         if facts["leader"] not in {None, self._leader}:
             self._leader = facts["leader"]
             log.info("%s leads", "this replica" if self._leader == facts["replica"] else f"replica {self._leader}")
+            self._note("election", f"replica {self._leader} leads")
         worries = list(worries_of(facts, time.time()))
         begun, over = self._outages.look(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
         for line in begun:
             log.warning("%s", line)
+            self._note("worry", line)
         for line in over:
             log.info("%s", line)
+            self._note("over", line)
+        while (core := self._daemon.core) is not None and core.losses:
+            self._note(*core.losses.popleft())
         self._collecting.look()
         self._plan()
+
+    def _note(self, kind: str, text: str, namespace: str = "") -> None:
+        self._events[kind].append({"at": time.time(), "kind": kind, "text": text, "namespace": namespace})
+
+    def timeline(self) -> list[dict[str, Any]]:
+        """What it has seen within the last hour, the latest first."""
+        since_s = time.time() - RECENT_S
+        recent = (event for events in self._events.values() for event in events if event["at"] > since_s)
+        return sorted(recent, key=lambda event: event["at"], reverse=True)
 
     def worries(self) -> list[Worry]:
         """Those that it has now."""
@@ -107,7 +127,7 @@ class Watching:
             return facts | ({} if asking is None else {"hindrance": asking.hindrance, "disk_lost": asking.disk_lost})
         if core.forced != self._forced[0]:
             self._forced = core.forced, self._loop.time()
-        facts["forced"] = core.last_forced if self._loop.time() < self._forced[1] + FORCED_S else ""
+        facts["forced"] = core.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
         facts["in_reach"] = len(core.servers) - len(facts["silent"])
         facts["broken"] = 0 if core.machine is self._whole else core.machine.describe("status")["broken"]
         self._whole = None if facts["broken"] else core.machine

@@ -105,7 +105,7 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
     chosen = options.parse([name if value is True else f"{name}={value}" for name, value in named.items()], {})
     _check(chosen, values, root)
     secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None
-    places = (chosen.listen, chosen.metrics, chosen.names and chosen.names.listen)
+    places = (chosen.listen, chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
     wanted = Service(
         _program(),
         options=None if values == present else values,

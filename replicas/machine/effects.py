@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from dthreading.wire.messages import Rejected, ToClient
 from replicas.machine.commands import Audit, Forced, Ran
+from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 
 __all__ = ["Effects"]
@@ -28,8 +29,8 @@ class Effects:
     resumed: Sequence[int] = _NOTHING
     ended: Sequence[int] = _NOTHING
     """Sessions that this entry has ended."""
-    expired = False
-    """Whether that was for their lease."""
+    expired: tuple[Session, Sequence[Replicated]] | None = None
+    """The one whose lease has run out, and what it had."""
     idle: Sequence[str] = _NOTHING
     """Namespaces whose last session has ended and that have automatic objects to reset one lease later."""
     refused: Sequence[tuple[int, bytes]] = _NOTHING

@@ -7,17 +7,21 @@ puts in its place for how long it has been so (`replicas/replica/queries.py`).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.rights import Rights
 from replicas.machine.sessions import label_of
 from replicas.machine.state import State
 from replicas.objects.base import Replicated
+from replicas.objects.registry import GONE
+from replicas.objects.waiting import Waiter
 
-__all__ = ["QUESTIONS"]
+__all__ = ["QUESTIONS", "SHOWN_MAX", "holder_of", "waiter_of"]
 
 WAITERS_MAX: Final = 50
 """The most waiters that are listed of one object; their number is told in full."""
@@ -27,46 +31,58 @@ SHOWN_MAX: Final = 200
 and one is repeated wherever its session stands."""
 
 
-def _locks(state: State, part: Any = "", *_: Any) -> list[dict[str, Any]]:
-    """The objects whose name contains `part`, with their holders and waiters: those first that have any."""
+def _locks(
+    state: State, part: Any = "", most: Any = OBJECTS_LISTED_MAX, namespaces: Any = (), *_: Any
+) -> list[dict[str, Any]]:
+    """The objects whose name contains `part`, with their holders and waiters. Where not all fit: the longest lines,
+    then what is broken or held. `namespaces`: patterns, as a grant has them.
+    """
     text = str(part)  # once: it may be as long as a frame
-    wanted = [known for (_, name), known in state.registry.objects.items() if text in name]
-    if len(wanted) > OBJECTS_LISTED_MAX:
-        wanted.sort(key=_is_idle)
-    return [_object(state, known) for known in wanted[:OBJECTS_LISTED_MAX]]
-
-
-def _is_idle(known: Replicated) -> bool:
-    return known.fault is None and not any(map(len, known.queues)) and next(iter(known.holders()), None) is None
+    rights, most = Rights(namespaces=tuple(map(str, namespaces))), min(most, OBJECTS_LISTED_MAX)
+    # Sessions know what they wait for and hold, so no idle object is asked.
+    sessions, everything = state.sessions.values(), state.registry.objects.values()
+    lines = Counter(waiter.queue.owner for session in sessions for waiter in session.waits.values() if waiter.queue)
+    broken = (known for known in everything if known.fault is not None)
+    held = (known for session in sessions for known in session.stakes.values())
+    listed: dict[Replicated, None] = {}
+    for known in chain((known for known, _ in lines.most_common()), broken, held, everything):
+        if text in known.name and known.fault is not GONE and not rights.forbids_namespace(known.namespace):
+            if len(listed) >= most:
+                return [_object(state, known) for known in listed]
+            listed[known] = None
+    return [_object(state, known) for known in sorted(listed, key=lambda known: known.number)]
 
 
 def _label(state: State, session: int) -> str:
     return str(label_of(state.sessions, session))[:SHOWN_MAX]
 
 
+def holder_of(state: State, shown: dict[str, Any]) -> dict[str, Any]:
+    """One of those that an object shows."""
+    return shown | {"label": _label(state, shown["session"])}
+
+
+def waiter_of(state: State, waiter: Waiter) -> dict[str, Any]:
+    """One who waits."""
+    return {
+        "session": waiter.session,
+        "label": _label(state, waiter.session),
+        "thread": waiter.thread,
+        "operation": waiter.owner.title(waiter),
+        "slot": waiter.since,
+    }
+
+
 def _object(state: State, known: Replicated) -> dict[str, Any]:
-    waiters = [
-        {
-            "session": waiter.session,
-            "label": _label(state, waiter.session),
-            "thread": waiter.thread,
-            "operation": waiter.owner.title(waiter),
-            "slot": waiter.since,
-        }
-        for waiter in islice(known.standing(), WAITERS_MAX)
-    ]
     return {
         "kind": known.kind,
         "namespace": known.namespace,
         "name": known.name,
         "lifetime": Lifetime(known.lifetime).name.lower(),
         "attached": known.attached,
-        "holders": [
-            holder | {"label": _label(state, holder["session"])}
-            for holder in islice(known.shown_holders(), WAITERS_MAX)
-        ],
+        "holders": [holder_of(state, holder) for holder in islice(known.shown_holders(), WAITERS_MAX)],
         "waiting": sum(map(len, known.queues)),
-        "waiters": waiters,
+        "waiters": [waiter_of(state, waiter) for waiter in islice(known.standing(), WAITERS_MAX)],
         "fault": None if known.fault is None else known.fault.message,
         **known.sight(),
     }

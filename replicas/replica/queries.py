@@ -3,12 +3,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
+from dthreading.wire.rights import Rights
 from replicas.machine.core import Machine
+from replicas.machine.sessions import Session
+from replicas.machine.sight import SHOWN_MAX
 from replicas.objects.base import Replicated
 from replicas.objects.limits import MACHINE_VERSION
 from replicas.paxos.core import Paxos
@@ -17,9 +21,30 @@ from replicas.replica.ages import Ages
 from replicas.replica.hosting import Hosting
 from replicas.replica.leadership import Leadership
 
-__all__ = ["Observer", "add_slow", "answer", "role_of", "status"]
+__all__ = ["LOSSES_MAX", "Loss", "Observer", "add_slow", "answer", "loss_of", "role_of", "status"]
+
+LOSSES_MAX: Final = 100
+"""So many are kept for people to read: a rack that fails takes thousands of sessions along."""
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
+
+
+class Loss(NamedTuple):
+    """Something was taken from a program."""
+
+    kind: str
+    text: str
+    namespace: str
+    """Whose business it is; "" where that is not known."""
+
+
+def loss_of(session: Session, had: Sequence[Replicated]) -> Loss:
+    """Of a session that has expired. What it had in other namespaces is counted, and not named."""
+    named = [f"{known.kind} {known.name!r}" for known in had[:1] if known.namespace == session.namespace]
+    if len(had) > len(named):
+        named.append(f"{len(had) - len(named)} {'more' if named else 'of other namespaces'}")
+    text = f"{session.label[:SHOWN_MAX] or '?'} (session {session.id}) has died, or lost its lease"
+    return Loss("expired", text + (f": it held {' and '.join(named)}" if named else ""), session.namespace)
 
 
 def role_of(paxos: Paxos) -> str:
@@ -46,7 +71,7 @@ def status(paxos: Paxos, machine: Machine, hosting: Hosting, snapshot_slot: int)
     }
 
 
-def answer(machine: Machine, query: Query) -> Answer:
+def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
     """The answer to a question about the replicated state.
 
     Raises:
@@ -54,10 +79,15 @@ def answer(machine: Machine, query: Query) -> Answer:
 
     """
     try:
-        return Answer(query.number, machine.describe(query.question, query.arguments))
+        if query.question == "endangered":
+            value = observer.endangered(machine, *query.arguments)
+        else:
+            value = machine.describe(query.question, query.arguments)
     except (KeyError, TypeError):
         arguments = len(query.arguments)
         raise ProtocolError(f"no question {query.question!r} with {arguments} arguments is known") from None
+    observer.complete(value)
+    return Answer(query.number, value)
 
 
 def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str, float]]) -> None:
@@ -82,6 +112,18 @@ class Observer:
         self._ages = ages
         self._leadership = leadership
         self._now_ms = now_ms
+
+    def endangered(self, machine: Machine, most: int, namespaces: Any) -> list[dict[str, Any]]:
+        """The sessions of these namespaces that a leader has not heard of for half a lease."""
+        leadership, rights = self._leadership, Rights(namespaces=tuple(map(str, namespaces)))
+        silent = [
+            session.id
+            for session in machine.sessions.values()
+            if leadership is not None
+            and leadership.jeopardy_ms(session.id, self._now_ms) is not None
+            and not rights.forbids_namespace(session.namespace)
+        ]
+        return [machine.describe("sessions", (session,))[0] for session in silent[: min(most, OBJECTS_LISTED_MAX)]]
 
     def complete(self, value: Any) -> None:
         """Adds that to what `sight` says of objects or sessions."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.commands.locks import by_urgency
 from dthreading.commands.output import print_table
+from dthreading.wire.listing import by_urgency
 
 
 def test_one_long_name_does_not_push_all_others_aside(capsys: pytest.CaptureFixture[str]) -> None:
@@ -33,8 +33,9 @@ def test_columns_stand_below_each_other_in_every_script(capsys: pytest.CaptureFi
 
 def test_what_somebody_waits_for_comes_first() -> None:
     """Then what is held: the rest may be thousands."""
-    idle, held, short, long = (
-        {"name": name, "holders": holders, "waiting": waiting}
-        for name, holders, waiting in (("idle", [], 0), ("held", [1], 0), ("short", [1], 1), ("long", [], 9))
+    young, old = {"for_s": 1}, {"for_s": 60}
+    idle, held, fresh, short, long = (
+        {"holders": holders, "waiters": waiters, "waiting": len(waiters)}
+        for holders, waiters in (([], []), ([old], []), ([old], [young]), ([old], [old]), ([], [young] * 9))
     )
-    assert by_urgency([idle, held, short, long]) == [long, short, held, idle]
+    assert by_urgency([idle, held, fresh, short, long]) == [long, short, fresh, held, idle]

@@ -358,7 +358,7 @@ def test_who_holds_is_told_before_what_is_idle(bench: Bench, ann: Client, bob: C
     ann.attach("Lock", "held").acquire(True, 7)
     bob.attach("Event", "awaited").parked("wait")
     told = bench.machine.describe("locks")
-    assert [row["name"] for row in told[:3]] == ["held", "awaited", "idle 0"]
+    assert [row["name"] for row in told[:3]] == ["awaited", "held", "idle 0"]
     assert len(told) == OBJECTS_LISTED_MAX
     assert len(bench.machine.describe("locks", ("idle",))) == OBJECTS_LISTED_MAX
 

@@ -13,7 +13,7 @@ import pytest
 
 from replicas.daemon.loop import Loop
 from replicas.daemon.metrics import web
-from replicas.daemon.metrics.web import Page, Web
+from replicas.daemon.metrics.web import Page, Request, Web
 
 Place = tuple[str, int]
 
@@ -21,10 +21,10 @@ Place = tuple[str, int]
 def played(story: Callable[[Place], Awaitable[None]]) -> None:
     """With a server of three pages, on the daemon's own kind of loop."""
 
-    async def good(accepted: str) -> Page:
-        return Page.of(HTTPStatus.OK, f"good {accepted.strip()}")
+    async def good(request: Request) -> Page:
+        return Page.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
 
-    async def bad(_: str) -> Page:
+    async def bad(_: Request) -> Page:
         raise RuntimeError("a bug of ours")
 
     async def whole() -> None:

@@ -39,6 +39,7 @@ SIMULATIONS: Final = {
     "transport": ("guests",),
     "naming": (),  # no world has name servers
     "private": (),  # whatever simulated clients have is the group's
+    "page": (),  # no world has browsers
 }
 """Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from replicas.daemon.journal import log
 from replicas.daemon.metrics.figures import Reader, unready
-from replicas.daemon.metrics.web import Page, Web
+from replicas.daemon.metrics.web import Page, Request, Web
 
 if TYPE_CHECKING:
     from replicas.daemon.metrics.exposition import Exposition
@@ -34,16 +34,16 @@ class Monitoring(Web):
         else:
             self._exposition = Exposition()
 
-    async def _metrics(self, accepted: str) -> Page:
+    async def _metrics(self, request: Request) -> Page:
         if self._exposition is None:
             return Page.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
         figures = await self._reader.read()
-        return Page(HTTPStatus.OK, *self._exposition.write(figures, accepted))
+        return Page(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
 
-    async def _health(self, _: str) -> Page:
+    async def _health(self, _: Request) -> Page:
         """Who reads this has met a loop that turns."""
         return Page.of(HTTPStatus.OK, "ok")
 
-    async def _readiness(self, _: str) -> Page:
+    async def _readiness(self, _: Request) -> Page:
         why = unready(self._daemon.core)
         return Page.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Page.of(HTTPStatus.OK, "ready")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""As much of HTTP as a monitoring system speaks: one GET a connection, answered and closed. On the replica's own loop.
+"""As much of HTTP as monitoring systems and the page need: one GET a connection. On the replica's own loop.
 
 Strangers may come, so a visit is short in bytes and in time, and there are few at once. Whatever goes wrong here is
 told to the visitor, and is never the end of the replica.
@@ -8,23 +8,26 @@ told to the visitor, and is never the end of the replica.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from urllib.parse import parse_qsl
 
 from replicas.daemon.journal import log
 
 if TYPE_CHECKING:
     import socket
+    import ssl
 
-__all__ = ["Page", "Web"]
+__all__ = ["Page", "Parts", "Request", "Web"]
 
 HEAD_BYTES_MAX: Final = 8192
 """Of a request, its headers included; browsers with many cookies send the most."""
 
-VISITS_MAX: Final = 16
-"""At one time: a few monitoring systems, and the probes of a supervisor."""
+VISITS_MAX: Final = 64
+"""At one time: a few monitoring systems and probes, or ten browsers that fetch their files side by side."""
 
 ASK_S: Final = 5.0
 """From a connection to the end of its request."""
@@ -35,8 +38,33 @@ TAKE_S: Final = 10.0
 LAST_BYTES_MAX: Final = 65536
 """What is read and forgotten of whatever follows a request: with unread bytes the system would take the answer back."""
 
-_REQUEST: Final = re.compile(rb"([A-Z]+) (/[^\s?]*)\S* HTTP/1\.[01]\r?\n")
-_ACCEPT: Final = re.compile(rb"\r?\naccept:([^\r\n]*)", re.IGNORECASE)
+_REQUEST: Final = re.compile(r"([A-Z]+) (/[^\s?]*)\??(\S*) HTTP/1\.[01]\r?\n", re.ASCII)
+_HEADER: Final = re.compile(r"\n([\w-]+):([^\r\n]*)")
+
+POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none';"
+    " form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+)
+
+GUARDS: Final = (
+    f"Content-Security-Policy: {POLICY}",
+    "Cross-Origin-Opener-Policy: same-origin",
+    "Cross-Origin-Resource-Policy: same-origin",
+    "Referrer-Policy: no-referrer",
+    "X-Content-Type-Options: nosniff",
+    "Cache-Control: no-store",
+)
+"""With every answer: a browser runs nothing but our files, makes no markup of text, and shows it to no other site."""
+
+Parts: TypeAlias = AsyncGenerator[bytes, None]
+
+
+class Request(NamedTuple):
+    """A question."""
+
+    query: dict[str, str]
+    headers: dict[str, str]
+    """By their names in lower case."""
 
 
 class Page(NamedTuple):
@@ -45,6 +73,8 @@ class Page(NamedTuple):
     status: HTTPStatus
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
+    more: Parts | None = None
+    """What follows the body, for as long as the reader stays. It is no stranger, and counts as no visit."""
 
     @classmethod
     def of(cls, status: HTTPStatus, sentence: str) -> Page:
@@ -56,12 +86,16 @@ class Web:
     """Serves pages.
 
     Args:
-        pages: by path, what makes each; it is given the Accept header.
+        pages: by path, what makes each.
+        tls: what encrypts; None: nothing does.
 
     """
 
-    def __init__(self, pages: Mapping[str, Callable[[str], Awaitable[Page]]]) -> None:
+    def __init__(
+        self, pages: Mapping[str, Callable[[Request], Awaitable[Page]]], tls: ssl.SSLContext | None = None
+    ) -> None:
         self._pages = pages
+        self._tls = tls
         self._visits = 0
         self._server: asyncio.Server | None = None
 
@@ -75,19 +109,26 @@ class Web:
             self._server.close()
 
     async def _visited(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._visits += 1
         try:
-            if self._visits > VISITS_MAX:
+            if self._visits >= VISITS_MAX:
                 _write(writer, Page.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{VISITS_MAX} visitors are here already"))
-            else:
-                await self._serve(reader, writer)
-        except (OSError, TimeoutError):
-            writer.transport.abort()  # it has gone, or takes nothing
+                return
+            self._visits += 1
+            try:
+                more = await self._serve(reader, writer)
+            finally:
+                self._visits -= 1
+            if more is not None:
+                await _pour(more, reader, writer)
+        except (OSError, TimeoutError, asyncio.CancelledError):
+            writer.transport.abort()  # it has gone, or takes nothing; or we go
         finally:
-            self._visits -= 1
             writer.close()
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Parts | None:
+        """Returns what is still to be sent."""
+        if self._tls is not None:
+            await writer.start_tls(self._tls, ssl_handshake_timeout=ASK_S)
         try:
             async with asyncio.timeout(ASK_S):
                 head = await reader.readuntil(b"\r\n\r\n")
@@ -98,29 +139,35 @@ class Web:
             page, head = Page.of(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, why), b""
         except asyncio.IncompleteReadError as error:
             if not error.partial:
-                return  # somebody looked whether the port is open
+                return None  # somebody looked whether the port is open
             page, head = Page.of(HTTPStatus.BAD_REQUEST, "the request has no end"), b""
         else:
             page = await self._answer(head)
-        _write(writer, page, has_body=not head.startswith(b"HEAD "))
+        has_body = not head.startswith(b"HEAD ")
+        _write(writer, page, has_body=has_body)
+        if has_body and page.more is not None:
+            return page.more
         async with asyncio.timeout(TAKE_S):
             await writer.drain()
-            writer.write_eof()
-            await _forget(reader)
+            if writer.can_write_eof():
+                writer.write_eof()
+                await _forget(reader)
+        return None
 
     async def _answer(self, head: bytes) -> Page:
-        request = _REQUEST.match(head)
+        text = head.decode("latin-1")
+        request = _REQUEST.match(text)
         if request is None:
             return Page.of(HTTPStatus.BAD_REQUEST, "this is no request of HTTP/1.1")
-        method, path = request[1].decode(), request[2].decode("ascii", "replace")
+        method, path, query = request.groups()
         make = self._pages.get(path)
         if make is None:
             return Page.of(HTTPStatus.NOT_FOUND, f"there are {', '.join(self._pages)}")
         if method not in {"GET", "HEAD"}:
             return Page.of(HTTPStatus.METHOD_NOT_ALLOWED, "pages are read here: GET")
-        accepted = _ACCEPT.search(head)
+        headers = {name.lower(): value.strip() for name, value in _HEADER.findall(text)}
         try:
-            return await make("" if accepted is None else accepted[1].decode("latin-1"))
+            return await make(Request(dict(parse_qsl(query)), headers))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("%s cannot be served", path)
             return Page.of(HTTPStatus.INTERNAL_SERVER_ERROR, "an error of ours: this replica's log has the details")
@@ -130,11 +177,22 @@ def _write(writer: asyncio.StreamWriter, page: Page, *, has_body: bool = True) -
     lines = (
         f"HTTP/1.1 {page.status.value} {page.status.phrase}",
         f"Content-Type: {page.content_type}",
-        f"Content-Length: {len(page.body)}",
+        f"Content-Length: {len(page.body)}" if page.more is None else "X-Accel-Buffering: no",
+        *GUARDS,
         *(["Allow: GET, HEAD"] if page.status is HTTPStatus.METHOD_NOT_ALLOWED else []),
         "Connection: close",
     )
     writer.write("\r\n".join((*lines, "", "")).encode() + (page.body if has_body else b""))
+
+
+async def _pour(parts: Parts, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async with contextlib.aclosing(parts):
+        async for part in parts:
+            if reader.at_eof():
+                return
+            writer.write(part)
+            async with asyncio.timeout(TAKE_S):
+                await writer.drain()
 
 
 async def _forget(reader: asyncio.StreamReader) -> None:

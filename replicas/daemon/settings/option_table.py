@@ -111,6 +111,7 @@ OPTIONS: Final = (
     Option("route53", _T, "ZONE", "keep the records of --domain in this hosted zone of Amazon's instead"),
     Option("metrics", _T, "HOST:PORT", "serve /metrics for Prometheus, /healthz and /readyz there, to whoever asks"),
     Option("metrics-names", _F, "", "with --metrics: name the objects with the longest lines, and who holds them"),
+    Option("page", _T, "HOST:PORT", "serve the page of who holds and who waits there; `dthreading page` opens it"),
     Option("log-level", _T, "LEVEL", "debug, info, warning or error (default info)"),
     Option("log-json", _F, "", "log one JSON object a line"),
     Option("check", _T, "DIR", "examine this data directory, say what was found, and end", in_file=False),

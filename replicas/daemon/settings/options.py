@@ -90,6 +90,7 @@ class Options:
     metrics: Address | None
     """Where a monitoring system asks; None: nowhere."""
     metrics_names: bool
+    page: Address | None
     """Whether it is told names of objects and programs."""
     zone: str
     """Where its machine stands, in the operator's words: what fails together. "" when he does not say."""
@@ -180,6 +181,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         names=names(values, (place.address, *place.cluster), place.listen),
         metrics=_metrics(values),
         metrics_names=bool(values.get("metrics_names", False)),
+        page=_page(values),
         zone=str(values.get("zone", "")),
         log_level=str(values.get("log_level", "info")).lower(),
         log_json=bool(values.get("log_json", False)),
@@ -241,6 +243,13 @@ def _metrics(values: dict[str, Any]) -> Address | None:
     address = Address.parse(text)
     if address.path:
         raise BadOptions(f"--metrics {text}: monitoring systems ask by TCP, so this is HOST:PORT")
+    return address
+
+
+def _page(values: dict[str, Any]) -> Address | None:
+    address = None if values.get("page") is None else Address.parse(values["page"])
+    if address is not None and address.path:
+        raise BadOptions(f"--page {address}: browsers ask by TCP, so this is HOST:PORT")
     return address
 
 

@@ -137,6 +137,11 @@ class Clients:
         """What whoever is at the other end may do."""
         return self._clients[number].rights
 
+    def proof(self, number: int) -> tuple[Key | None, Grant | None, str]:
+        """What has let him in: the secret, the grant that is made of it, and the name in his certificate."""
+        connection = self._clients[number]
+        return connection.key, connection.grant, connection.name
+
     def signed(self, number: int, query: Query) -> Query:
         """The question, whose last argument says who asks, with what he has proved to know."""
         *others, by = query.arguments or ("",)

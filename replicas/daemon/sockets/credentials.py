@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dthreading.wire.rights import Rights
     from replicas.daemon.settings.options import Options
 
-__all__ = ["Credentials", "Unencrypted", "credentials"]
+__all__ = ["Credentials", "Unencrypted", "as_file", "credentials"]
 
 
 class Unencrypted(Exception):
@@ -179,12 +179,12 @@ def _certified(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) 
     from dthreading.wire.channel import server_context  # noqa: PLC0415 - as above
 
     certificate, pem = make_certificate(key.secret, key.group)
-    with _as_file(pem) as path:  # `ssl` takes nothing else
+    with as_file(pem) as path:  # `ssl` takes nothing else
         return server_context(path, choose), Binding.to_certificate(certificate)
 
 
 @contextlib.contextmanager
-def _as_file(text: bytes) -> Iterator[str]:
+def as_file(text: bytes) -> Iterator[str]:
     """A path at which only we can read it. In memory where that can be: a container may have no folder to write to."""
     import tempfile  # noqa: PLC0415 - as above
 

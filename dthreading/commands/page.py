@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading page`: opens the page that a replica serves, with a key that this command's own proof has earned."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.commands.finding import refuse
+from dthreading.commands.output import complain, harmless, say
+from dthreading.commands.questions import ask_one, failure, settings_of, showing
+
+if TYPE_CHECKING:
+    from dthreading.config import Settings
+
+__all__ = ["add_parser"]
+
+ABOUT: Final = "open the page of who holds and who waits in a browser"
+
+
+def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
+    """Add the command to those of `dthreading`."""
+    opening = commands.add_parser("page", parents=[reaching], help=ABOUT, description=ABOUT)
+    opening.add_argument(
+        "--print", action="store_true", help="only write its address, with a key that is good for a day"
+    )
+    only = 'a key that shows this namespace alone; "*" is any text; may be given several times'
+    opening.add_argument("--namespace", action="append", default=[], metavar="PATTERN", help=only)
+    opening.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    page = _find(settings_of(arguments), arguments.namespace)
+    if isinstance(page, int):
+        return page
+    if page["fingerprint"]:
+        complain(
+            "The browser will warn of the certificate, which the replica has made itself. Go on if its SHA-256"
+            f" fingerprint is {harmless(page['fingerprint'])}"
+        )
+    if not arguments.print:
+        if _open(f"{page['url']}#ticket={page['ticket']}"):
+            say(harmless(f"opened {page['url']}"))
+            return 0
+        complain("There is no browser here. Open this address in one; whoever has it can look, for a day:")
+    say(harmless(f"{page['url']}#key={page['key']}"))
+    return 0
+
+
+def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any] | int:
+    """What the first replica that serves a page says of it; or an exit code, and why was said."""
+    replicas = showing(settings)
+    if isinstance(replicas, str):
+        complain(f"dthreading: {replicas}")
+        return 1
+    for replica in sorted(replicas, key=lambda replica: not replica["serves_page"]):
+        answer = ask_one(settings, replica["asked"], "page", *namespaces)
+        if isinstance(answer, str):
+            complain(f"dthreading: {failure(replica['asked'], answer)}")
+            return 1
+        if answer:
+            return refuse(answer["refused"]) if "refused" in answer else answer
+    return refuse("no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none")
+
+
+def _open(url: str) -> bool:
+    import webbrowser  # noqa: PLC0415 - brings much
+
+    # Without a screen it would take a browser for text, which runs no script.
+    has_screen = sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))
+    return has_screen and url.startswith(("http://", "https://")) and webbrowser.open(url)

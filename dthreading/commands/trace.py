@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading why --trace`: what a replica records of one object, written as the trace events that Perfetto opens.
+
+Each program is a process there, whose holds and waits lie on as few rows as they fit; above all stands the object, with
+the number of those who wait.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TextIO
+
+from dthreading.commands.finding import described, refuse
+from dthreading.commands.output import complain, harmless, print_json, say
+from dthreading.commands.questions import failure, why_not
+from dthreading.connection import asking
+from dthreading.errors import DThreadingError
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Callable
+
+    from dthreading.config import Settings
+
+__all__ = ["RECORDED_S", "Trace", "record"]
+
+RECORDED_S: Final = 10.0
+
+TAKE_S: Final = 0.25
+"""From one question to the next: the replica keeps what the busiest lock does in a second."""
+
+
+def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> int:
+    """Records that object, and writes the file: also what there is when the replica is lost. The exit code."""
+    seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
+    if not replica.get("shows"):
+        return refuse(f"{server} has an older dthreading, which records nothing")
+    trace: Trace | None = None
+    trouble = ""
+
+    def follow(ask: Callable[..., Any]) -> None:
+        nonlocal trace
+        ends_s = time.monotonic() + seconds
+        first = ask("trace", known["namespace"], known["name"])
+        if "refused" in first:
+            raise ValueError(harmless(first["refused"]))
+        try:
+            file = Path(arguments.trace).open("w", encoding="utf-8")  # noqa: SIM115 - the trace closes it
+        except OSError as error:
+            raise ValueError(f"cannot write {arguments.trace!r}: {error.strerror}") from None
+        trace = Trace(file, described(known), first)
+        # Ctrl-C only brings the end forward: the last changes are still taken, and no event is cut in two.
+        interrupts: list[int] = []
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda number, _: interrupts.append(number))
+        complain(f"recording {described(known)} for {seconds:g} s; Ctrl-C ends it sooner")
+        is_over = False
+        while not is_over:
+            time.sleep(max(0, min(TAKE_S, ends_s - time.monotonic())))
+            is_over = bool(interrupts) or time.monotonic() >= ends_s
+            trace.add(ask("trace", known["namespace"], known["name"]))
+
+    try:
+        asking.converse(settings, server, follow)
+    except (OSError, DThreadingError) as error:
+        trouble = failure(server, why_not(error))
+    if trace is not None:
+        trace.close()
+        if arguments.json:
+            print_json({"file": arguments.trace, "holds": trace.holds, "waits": trace.waits, "gaps": trace.gaps})
+        else:
+            say(harmless(f"{arguments.trace}: {trace.holds} holds and {trace.waits} waits; ui.perfetto.dev opens it"))
+        if trace.gaps:
+            complain("More has happened than was taken in time: the trace has marks where something is missing")
+    if trouble:
+        complain(f"dthreading: {trouble}")
+    return 1 if trouble else 0
+
+
+class Trace:
+    """Writes each span when it has ended, so a day takes no more memory than a second.
+
+    Args:
+        file: where to.
+        title: the object, for people.
+        first: the replica's first answer. Who was there before it is drawn from when he came, and time begins then.
+
+    """
+
+    def __init__(self, file: TextIO, title: str, first: dict[str, Any]) -> None:
+        self._file = file
+        self._open: dict[int, tuple[dict[str, Any], int]] = {}
+        """By their numbers, the spans that go on, each with its row."""
+        self._free: dict[int, list[int]] = {}
+        """By session, the rows in which nothing goes on."""
+        self._rows = self._waiting = self._now_us = 0
+        self.holds = self.waits = self.gaps = 0
+        for change in first["changes"]:
+            change["at_us"] -= int(change.get("for_s", 0) * 1e6)
+        changes = sorted(first["changes"], key=lambda change: change["at_us"])
+        self._zero_us = changes[0]["at_us"] if changes else first["now_us"]
+        began = time.strftime(
+            "%Y-%m-%d %H:%M:%S %Z", time.localtime(time.time() - (first["now_us"] - self._zero_us) / 1e6)
+        )
+        named = {"ph": "M", "name": "process_name", "pid": 1, "args": {"name": f"{title}, from {began}"}}
+        file.write(f'{{"traceEvents": [\n{json.dumps(named)}')
+        self.add({**first, "changes": changes})
+
+    def add(self, answer: dict[str, Any]) -> None:
+        """What the replica has told next."""
+        for change in answer["changes"]:
+            self._now_us = change["at_us"] - self._zero_us
+            if "session" in change:
+                self._begin(change)
+            else:
+                self._end(change["span"])
+        if answer["has_gap"]:
+            self.gaps += 1
+            self._write(ph="i", s="g", name="changes are missing from here on", pid=1, tid=1, ts=self._now_us)
+        self._now_us = answer["now_us"] - self._zero_us
+
+    def close(self) -> None:
+        """What still goes on ends with the recording."""
+        with self._file:
+            self._count(0)
+            for span in list(self._open):
+                self._end(span, goes_on=True)
+            self._file.write("\n]}\n")
+
+    def _begin(self, party: dict[str, Any]) -> None:
+        session = party["session"]
+        if session not in self._free:
+            self._free[session] = []
+            self._write(
+                ph="M", name="process_name", pid=_pid(party), args={"name": f"{party['label']}, session {session}"}
+            )
+        if not self._free[session]:
+            self._rows += 1
+            self._free[session].append(self._rows + 1)
+            self._write(ph="M", name="thread_name", pid=_pid(party), tid=self._rows + 1, args={"name": "row"})
+        self._open[party["span"]] = party, self._free[session].pop()
+        if party["waits"]:
+            self._count(1)
+
+    def _end(self, span: int, *, goes_on: bool = False) -> None:
+        party, row = self._open.pop(span)
+        self._free[party["session"]].append(row)
+        waits, began_us = party["waits"], party["at_us"] - self._zero_us
+        self.waits += waits
+        self.holds += not waits
+        about = {key: party[key] for key in ("thread", "fence", "or_longer") if party.get(key)}
+        self._write(
+            ph="X",
+            name=f"waits in {party['operation']}" if waits else f"holds {party.get('operation', '')}".rstrip(),
+            cat="wait" if waits else "hold",
+            pid=_pid(party),
+            tid=row,
+            ts=began_us,
+            dur=self._now_us - began_us,
+            args=about | ({"goes_on": True} if goes_on else {}),
+        )
+        if waits and not goes_on:
+            self._count(-1)
+
+    def _count(self, more: int) -> None:
+        self._waiting += more
+        self._write(ph="C", name="waiting", pid=1, ts=self._now_us, args={"calls": self._waiting})
+
+    def _write(self, **event: Any) -> None:
+        self._file.write(f",\n{json.dumps(event)}")
+
+
+def _pid(party: dict[str, Any]) -> int:
+    """Viewers take 31 bits, and 1 is the object."""
+    return int(party["session"]) % (2**31 - 2) + 2

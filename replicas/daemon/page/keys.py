@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The key in a page's address: an operator's right to look, lent to a browser for a day.
+
+It is signed with the secret that has let him in, so nothing is stored and every replica takes it. It is worth nothing
+as soon as his own proof is: when that secret is replaced, his grant ends or is revoked, or his certificate's rights
+change. Where no secret was asked for, it is signed with one that ends with this process.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import os
+from typing import TYPE_CHECKING, Final
+
+import msgpack
+
+from dthreading.wire.grants import moment_of
+
+if TYPE_CHECKING:
+    from dthreading.wire.grants import Grant
+    from dthreading.wire.keys import Key
+    from replicas.daemon.sockets.credentials import Credentials
+
+__all__ = ["PageKeys"]
+
+GOOD_S: Final = 86400
+"""A shift, or a night's incident; an address that was pasted somewhere is soon worth nothing."""
+
+SEAL_BYTES: Final = 16
+
+TICKET_S: Final = 300
+"""For a browser to start, and its user to read a warning of the certificate."""
+
+TICKETS_MAX: Final = 16
+"""Not redeemed yet; the oldest makes room."""
+
+
+class PageKeys:
+    """Makes and checks them."""
+
+    def __init__(self, credentials: Credentials) -> None:
+        self._credentials = credentials
+        self._own = os.urandom(32)
+        self._tickets: dict[str, tuple[str, float]] = {}
+
+    def make(self, key: Key | None, grant: Grant | None, name: str, namespaces: tuple[str, ...], now_s: float) -> str:
+        """For who came with that secret, grant and certificate's name."""
+        ends_s = int(min(now_s + GOOD_S, moment_of(grant.until if grant else "")))
+        terms = msgpack.packb((ends_s, namespaces, grant.id if grant else "", name, self._rights(name)))
+        seal = _seal(key.secret if key else self._own, terms)
+        return base64.urlsafe_b64encode(seal + terms).decode().rstrip("=")
+
+    def namespaces(self, text: str, now_s: float) -> tuple[str, ...] | None:
+        """The patterns of those that it shows, or () for all. None: it is no key of ours, or not any more."""
+        try:
+            data = base64.urlsafe_b64decode(text + "==")
+        except ValueError:
+            return None
+        seal, terms, keys = data[:SEAL_BYTES], data[SEAL_BYTES:], self._credentials.keys
+        secrets = (self._own, *(key.secret for key in (keys.all if keys else ())))
+        if not any(hmac.compare_digest(seal, _seal(secret, terms)) for secret in secrets):
+            return None
+        ends_s, namespaces, grant, name, rights = msgpack.unpackb(terms, use_list=False)
+        if now_s >= ends_s or (keys is not None and grant in keys.revoked) or rights != self._rights(name):
+            return None
+        return tuple(namespaces)
+
+    def ticket(self, key: str, now_s: float) -> str:
+        """What is exchanged for the key once. It is for a browser's command line, which all users can read."""
+        if len(self._tickets) >= TICKETS_MAX:
+            del self._tickets[next(iter(self._tickets))]
+        ticket = os.urandom(SEAL_BYTES).hex()
+        self._tickets[ticket] = key, now_s + TICKET_S
+        return ticket
+
+    def redeem(self, ticket: str, now_s: float) -> str:
+        """Its key; "" if it has none any more."""
+        key, ends_s = self._tickets.pop(ticket, ("", 0.0))
+        return key if now_s < ends_s else ""
+
+    def _rights(self, name: str) -> tuple[str, tuple[str, ...]] | None:
+        rights = self._credentials.rights(name)
+        return None if rights is None else (rights.role, rights.namespaces)
+
+
+def _seal(secret: bytes, terms: bytes) -> bytes:
+    return hmac.digest(secret, b"dthreading page" + terms, "sha256")[:SEAL_BYTES]

@@ -1,0 +1,270 @@
+# SPDX-License-Identifier: Apache-2.0
+"""All that the page and `dthreading top` show, as one document: made of the answers that `dthreading status`, `locks`
+and `why` get, by the same questions to the same members.
+
+Time passes in rounds. Within one, no question is asked twice and no document made twice, however many look.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import time
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from dthreading.wire.listing import by_urgency, chain_of, holders_of, state_of
+from dthreading.wire.rights import Rights
+from dthreading.wire.worries import worries_of
+from replicas.daemon.sockets.asking import Asking
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator, Sequence
+
+    from dthreading.wire.deadlocks import ShownDeadlock
+    from replicas.daemon.entering.entrance import Entrance
+    from replicas.daemon.loop import Loop
+    from replicas.daemon.watching import Watching
+
+__all__ = ["Overview", "View"]
+
+ROUND_S: Final = 2.0
+ROUND_S_MAX: Final = 20.0
+"""How long a round lasts: the longer, the more work the last one was. People wait then, and clients do not."""
+
+WORK_PER_S: Final = 20
+"""In questions, of which a document costs as much as `DOCUMENT_WORK`. It is below a hundredth of a core."""
+
+DOCUMENT_WORK: Final = 10
+
+IDLE_S: Final = 10.0
+"""So long after the last round the connections to the members end."""
+
+LISTED_MAX: Final = 50
+"""Objects, and sessions in jeopardy; whoever looks for another one types its name."""
+
+STUCK_MAX: Final = 3
+"""Objects whose holders keep others waiting, and that are told in full."""
+
+LOCATED_MAX: Final = 16
+"""Threads that are asked where they stand, for one document."""
+
+PATIENCE_S: Final = 0.3
+"""A document waits so long for programs and other members. What they say later is in the next one."""
+
+_LIBRARY: Final = re.compile(r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]")
+
+
+class View(NamedTuple):
+    """What somebody wants to see."""
+
+    part: str = ""
+    """Of the objects' names."""
+    namespaces: tuple[str, ...] = ()
+    """Patterns of those that he may see; empty: all."""
+    opened: tuple[str, ...] = ()
+    """The namespace and name of an object that is to be told in full."""
+
+
+class Overview:
+    """See above."""
+
+    def __init__(self, daemon: Entrance, watching: Watching, loop: Loop) -> None:
+        self._daemon = daemon
+        self._watching = watching
+        self._loop = loop
+        self._own = str(daemon.options.address)
+        self._asking = Asking(self._own, daemon.clients, loop)
+        self._round: dict[object, asyncio.Task[Any]] = {}
+        self._former: dict[object, asyncio.Task[Any]] = {}
+        self._idle: asyncio.TimerHandle | None = None
+        self.ends_s = 0.0
+        """When this round is over, by the loop's clock."""
+
+    async def document(self, view: View) -> bytes:
+        """As one line of JSON."""
+        if self._loop.time() >= self.ends_s:
+            work = sum(DOCUMENT_WORK if isinstance(key, View) else 1 for key in self._round)
+            lasts_s = min(max(ROUND_S, work / WORK_PER_S), ROUND_S_MAX)
+            self._former, self._round, self.ends_s = self._round, {}, self._loop.time() + lasts_s
+            if self._idle is not None:
+                self._idle.cancel()
+            self._idle = self._loop.call_later(lasts_s + IDLE_S, self.close)
+        line: bytes = await asyncio.shield(self._once(view, lambda: self._make(view)))
+        return line
+
+    def close(self) -> None:
+        """Until somebody looks again."""
+        self._round, self._former = {}, {}
+        self._asking.close()
+
+    def _once(self, key: object, make: Callable[[], Coroutine[Any, Any, Any]]) -> asyncio.Task[Any]:
+        if key not in self._round:
+            self._round[key] = self._loop.create_task(make())
+        return self._round[key]
+
+    def _ask(self, *question: Any) -> asyncio.Task[Any]:
+        return self._once(question, lambda: self._asking.ask(*question))
+
+    async def _latest(self, tasks: dict[Any, asyncio.Task[Any]]) -> dict[Any, Any]:
+        """By their keys, the results of these or else of the round before: who is stopped holds up nobody."""
+        if waiting := [task for task in tasks.values() if not task.done()]:
+            await asyncio.wait(waiting, timeout=PATIENCE_S)
+        found = {key: task if task.done() else self._former.get(key) for key, task in tasks.items()}
+        return {key: task.result() for key, task in found.items() if task is not None and task.done()}
+
+    async def _statuses(self) -> dict[str, dict[str, Any]]:
+        """Of this replica and the members that answer, by address: the leader first, and then this one."""
+        own = await self._ask(self._own, "status")
+        if own is None:
+            raise ConnectionError("this replica does not answer itself")
+        away = {own["replica"], *self._watching.silent()}
+        others = [address for address, replica in zip(own["servers"], own["ids"], strict=True) if replica not in away]
+        said = await self._latest({(address, "status"): self._ask(address, "status") for address in others})
+        statuses = {self._own: own} | {address: status for (address, _), status in said.items() if status}
+        return dict(sorted(statuses.items(), key=lambda each: each[1]["replica"] != own["leader"]))
+
+    async def _listed(self, statuses: dict[str, dict[str, Any]], *question: Any) -> Any:
+        """By the first that knows the question and answers. The leader has applied most, and alone knows of leases."""
+        for address, status in statuses.items():
+            if status.get("shows") and (listed := await self._ask(address, *question)) is not None:
+                return listed
+        raise ConnectionError("no replica answers")
+
+    async def _make(self, view: View) -> bytes:
+        statuses = await self._statuses()
+        own, best, may = statuses[self._own], next(iter(statuses.values())), Rights(namespaces=view.namespaces)
+        busiest = await self._listed(statuses, "locks", "", LISTED_MAX, view.namespaces)
+        found = await self._listed(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
+        endangered = await self._listed(statuses, "endangered", LISTED_MAX, view.namespaces)
+        deadlocks = list(_deadlocks(best.get("deadlocks", ()), may))
+        objects = _objects(by_urgency(found), busiest, deadlocks, view)
+        await self._locate(objects, list(statuses))
+        now_s = time.time()
+        document = {
+            "at": now_s,
+            "group": own["cluster"],
+            "served_by": self._own,
+            "namespaces": view.namespaces,
+            "totals": {} if view.namespaces else {key: best[key] for key in ("sessions", "objects", "waiting")},
+            "members": list(_members(own, statuses, self._watching.silent())),
+            "deadlocks": deadlocks,
+            "worries": _worries(statuses, now_s),
+            "objects": objects,
+            "is_cut": len(objects) == LISTED_MAX,
+            # What a session holds may be of any namespace.
+            "endangered": [one | {"holds": (), "waits": ()} if view.namespaces else one for one in endangered],
+            "events": [event for event in self._watching.timeline() if _concerns(event, may)],
+        }
+        return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
+
+    async def _locate(self, objects: list[dict[str, Any]], servers: list[str]) -> None:
+        """Adds to holders and waiters where they stand: `places` as `dthreading why` has them, and their `line`."""
+        full = sorted((known for known in objects if "chain" in known), key=lambda known: not known["is_open"])
+        parties = [holder for known in full for each in (known, *known["chain"]) for holder in each["holders"][:1]]
+        parties += [waiter for known in full for waiter in known["waiters"][: 8 if known["is_open"] else 1]]
+        parties += [holder for known in objects for holder in known["holders"] if holder.get("for_s")]
+        threads = dict.fromkeys((party["session"], party["thread"]) for party in parties if party.get("thread"))
+        asked = {one: self._once(one, partial(self._where, servers, *one)) for one in list(threads)[:LOCATED_MAX]}
+        said = await self._latest(asked)
+        for party in parties:
+            if (places := said.get((party["session"], party.get("thread")))) is not None:
+                party |= {"places": places, "line": _line(places)}
+
+    async def _where(self, servers: list[str], session: int, thread: int) -> Any:
+        """Only the replica that a program is connected to can ask it."""
+        for server in servers:
+            if (places := await self._asking.ask(server, "where", session, thread)) is not None:
+                return places[0] if places else ()
+        return None
+
+
+def _line(places: Sequence[str]) -> str:
+    """The one that its owner would look at: the innermost that is in no library."""
+    return next(iter([place for place in places if not _LIBRARY.search(place)] or places), "")
+
+
+def _concerns(event: dict[str, Any], may: Rights) -> bool:
+    """Whether he may see it. What is of no one namespace may name objects of all."""
+    if not may.namespaces or event["kind"] == "election":
+        return True
+    return bool(event["namespace"]) and not may.forbids_namespace(event["namespace"])
+
+
+def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str, Any]]:
+    """Those that he has a part in. Of waits in other namespaces he sees only for whom they are."""
+    for deadlock in found:
+        waits = [
+            {"waits_for": wait["waits_for"], "operation": ""}
+            if may.forbids_namespace(wait["namespace"])
+            else {**wait, "line": _line(wait["places"])}
+            for wait in deadlock["waits"]
+        ]
+        if any(wait["operation"] for wait in waits):
+            yield {"size": deadlock["size"], "waits": waits}
+
+
+def _objects(
+    listed: list[dict[str, Any]], busiest: Any, deadlocks: list[dict[str, Any]], view: View
+) -> list[dict[str, Any]]:
+    """Copies, since answers serve many documents. Those that are told in full have a `chain`."""
+    objects: list[dict[str, Any]] = []
+    told: set[tuple[str, str]] = set()
+    room = STUCK_MAX
+    dead = Counter((wait.get("namespace"), wait.get("name")) for one in deadlocks for wait in one["waits"])
+    for known in listed:
+        place = known["namespace"], known["name"]
+        is_stuck = room > 0 and place not in told and known["waiting"] > dead[place] and _is_stuck(known)
+        is_open = place == view.opened
+        shown = _copy(known, None if is_open else 1) | {"is_stuck": is_stuck, "is_open": is_open}
+        shown["is_deadlocked"] = place in dead
+        if is_stuck or is_open:
+            shown["chain"] = [_copy(each, 0) for each in chain_of(known, busiest)]
+        if is_stuck:
+            room -= 1
+            told |= {(each["namespace"], each["name"]) for each in chain_of(known, busiest)}
+        objects.append(shown)
+    return objects
+
+
+def _is_stuck(known: dict[str, Any]) -> bool:
+    """Whether its holders have kept somebody waiting for a second. At a queue one waits for work instead."""
+    if not known["holders"] or not known["waiters"] or known["waiters"][0]["for_s"] < 1:
+        return False
+    return "fence" in known or "acquire" in known["waiters"][0]["operation"]
+
+
+def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
+    return {
+        **{key: known[key] for key in ("kind", "namespace", "name", "waiting", "fault")},
+        "state": state_of(known),
+        "holders": holders_of(known),
+        "waiters": [dict(waiter) for waiter in known["waiters"][:waiters]],
+    }
+
+
+def _worries(statuses: dict[str, Any], now_s: float) -> list[str]:
+    """Of all members; that one of them is missed is said once. Deadlocks are told apart."""
+    texts: dict[object, str] = {}
+    for status in statuses.values():
+        for worry in worries_of(status, now_s):
+            if worry.kind != "deadlock":
+                texts.setdefault(worry.about[0] or worry.text, worry.text)
+    return list(texts.values())
+
+
+def _members(own: dict[str, Any], statuses: dict[str, Any], silent: dict[int, str]) -> Iterator[dict[str, Any]]:
+    by_id = {status["replica"]: status for status in statuses.values()}
+    newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
+    for address, replica in zip(own["servers"], own["ids"], strict=True):
+        status = by_id.get(replica, {})
+        yield {
+            "replica": replica,
+            "address": address,
+            "role": status.get("role", "silent" if replica in silent else "no answer"),
+            "behind": newest - status["applied"] if "applied" in status else None,
+            "zone": status.get("zone", ""),
+            "version": status.get("version", ""),
+        }

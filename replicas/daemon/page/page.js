@@ -1,0 +1,309 @@
+// SPDX-License-Identifier: Apache-2.0
+// Draws each overview that the replica sends (overview.py). What programs have said becomes text nodes, never markup.
+
+const AGAIN_MS = 2000;
+const SILENT_MS = 30000; // without a round for so long, the connection is taken for dead
+const TYPING_MS = 150;
+const CALLERS_SHOWN = 3;
+const UNITS = [[86400, "days"], [3600, "h"], [60, "min"]];
+
+const $ = (id) => document.getElementById(id);
+let latest = null;
+let opened = null; // the object whose row is unfolded
+let paused = false;
+let following = new AbortController();
+
+// --- words
+
+const visible = (text) => text.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (one) => `\\u{${one.codePointAt(0).toString(16)}}`);
+const number = (count) => count.toLocaleString("en");
+const counted = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString([], { hourCycle: "h23" });
+const idOf = (object) => JSON.stringify([object.namespace, object.name]);
+
+function lasting(party) {
+  if (party?.for_s === undefined) return "";
+  const [size, unit] = UNITS.find(([size]) => party.for_s >= 2 * size) ?? [1, "s"];
+  return `${party.or_longer ? "≥\u00a0" : ""}${Math.floor(party.for_s / size)}\u00a0${unit}`;
+}
+
+// --- elements
+
+/** `h("p.note", {title: ...}, ...children)`; children that are false, null or "" are left out. */
+function h(what, ...children) {
+  const [tag, ...classes] = what.split(".");
+  const element = document.createElement(tag);
+  if (classes.length) element.className = classes.join(" ");
+  if (children[0]?.constructor === Object) {
+    for (const [name, value] of Object.entries(children.shift())) element.setAttribute(name, value);
+  }
+  element.append(...children.flat(Infinity).filter(Boolean).map((child) => (child instanceof Node ? child : visible(child))));
+  return element;
+}
+
+/** Changes only what differs, so that focus, selection and scrolling stay. */
+function patch(parent, children) {
+  children = children.flat(Infinity).filter(Boolean);
+  children.forEach((wanted, at) => {
+    const there = parent.childNodes[at];
+    if (!there) parent.append(wanted);
+    else if (there.cloneNode().isEqualNode(wanted.cloneNode())) patch(there, [...wanted.childNodes]);
+    else there.replaceWith(wanted);
+  });
+  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+}
+
+/** A sentence of the replica's, in which commands stand between backticks. */
+const sentence = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+const named = (object) => [h("span.kind", object.kind), " ", h("bdi.name", object.name)];
+
+/** A label is the script, then host and process. */
+function program(party) {
+  const [, script, host] = party.label.match(/^(.*?)(?: (\S+:\d+))?$/s);
+  return h("span.program", { title: `session ${party.session}` }, h("bdi", script || "?"), host && [" ", h("bdi.faint", host)]);
+}
+
+function place(text, { short = false } = {}) {
+  const [, folder = "", file] = text.match(/^(.*[/\\])?(.*)$/s);
+  return h("code.place", { title: text }, !short && h("span.folder", folder), h("b", file));
+}
+
+const isSilent = (party) => "lease_left_s" in party && h("span.tag.warn", "silent");
+
+// --- what needs a look
+
+function standing(party) {
+  if (!party.places) return null;
+  if (!party.line) return h("p.faint", "It does not say where it stands: it is stopped or hangs, or that thread has ended.");
+  const at = party.places.indexOf(party.line);
+  const callers = party.places.slice(at + 1, at + 1 + CALLERS_SHOWN);
+  return [
+    h("p.line", place(party.line)),
+    h("p.stack", at > 0 && h("span", "in ", place(party.places[0], { short: true })),
+      callers.map((caller) => h("span", "from ", place(caller, { short: true })))),
+  ];
+}
+
+/** From the object to whoever it all depends on. */
+function chain(object) {
+  const steps = [object, ...object.chain];
+  return h("ol.chain", steps.map((each, at) => {
+    const [holder, ...others] = each.holders;
+    const lead = at ? ["which waits for ", named(each), ", held"] : "Held";
+    if (!holder) return h("li", h("p", lead, " by nobody"));
+    return h(at === steps.length - 1 ? "li.root" : "li",
+      h("p", lead, lasting(holder) && [" for ", h("b", lasting(holder))], " by ", program(holder),
+        others.length > 0 && ` and ${others.length} more`, " ", isSilent(holder)),
+      standing(holder));
+  }));
+}
+
+function stuck(object) {
+  const [first] = object.waiters;
+  return h("article.card",
+    h("p.count", h("b", number(object.waiting)), " ", h("span", "waiting")),
+    h("div",
+      h("h2", named(object), " ", h("bdi.namespace", object.namespace)),
+      chain(object),
+      h("p.first", "First in line, for ", lasting(first), ": ", program(first), first.line && [" at ", place(first.line, { short: true })])));
+}
+
+const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
+
+function deadlock({ size, waits }) {
+  const wait = (one, index) => h("li", letter(index), h("div",
+    h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
+      " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
+    one.line && standing(one)));
+  return h("article.card.bad",
+    h("p.count", h("b", number(size)), " ", h("span", "deadlocked")),
+    h("div",
+      h("h2", size === 1 ? "Deadlock: it waits for itself" : "Deadlock: they wait for each other"),
+      h("ol.cycle", waits.map(wait)),
+      h("p.first", size > waits.length && `And ${number(size - waits.length)} more. `,
+        sentence("None goes on by itself. End one of these programs, or use `dthreading release --force`."))));
+}
+
+function urgent(overview) {
+  const notices = [
+    overview.deadlocks.map(deadlock),
+    overview.worries.map((worry) => h("p.notice", sentence(worry))),
+    overview.endangered.map((session) => h("p.notice", program(session), " is silent: its lease ends in ",
+      h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`),
+      session.holds.length > 0 && `, and with it its hold of ${session.holds.join(", ")}`)),
+    overview.objects.filter((object) => object.is_stuck).map(stuck),
+  ].flat();
+  if (notices.length || $("search").value) return notices;
+  return [h("p.calm", "All is well: no lock keeps anybody waiting for long.")];
+}
+
+// --- the objects
+
+function details(object) {
+  const party = (one) => h("li", program(one), " ", isSilent(one),
+    h("span.faint", one.operation && ` in ${one.operation}`, lasting(one) && ` for ${lasting(one)}`), " ",
+    one.line && place(one.line, { short: true }));
+  const more = object.waiting - object.waiters.length;
+  return h("div.details",
+    object.fault && h("p.notice.bad", object.fault),
+    object.holders.length > 1 ? h("ul", object.holders.map(party)) : object.holders.length > 0 && object.chain && chain(object),
+    object.waiting > 0 && [h("h3", "In line"), h("ol.queue", object.waiters.map(party))],
+    more > 0 && h("p.faint", `and ${number(more)} more`),
+    h("p.faint", h("code", object.state)));
+}
+
+function bar(share, isStuck) {
+  const filled = h("i");
+  filled.style.width = `${100 * share}%`;
+  return h(isStuck ? "span.bar.warn" : "span.bar", filled);
+}
+
+function row(object, longest) {
+  const [holder, ...others] = object.holders;
+  const isOpen = idOf(object) === opened;
+  return h("li",
+    h("button.row", { type: "button", "data-id": idOf(object), "aria-expanded": isOpen },
+      h("span.object", h("span", h("bdi.name", object.name), " ", object.is_deadlocked && h("span.tag.bad", "deadlock")),
+        h("span.faint", object.kind, object.namespace && " · ", h("bdi", object.namespace))),
+      h("span.waiting", object.waiting > 0 && [
+        h("b", number(object.waiting)), h("span.unseen", " waiting, the first for "),
+        bar(object.waiting / longest, object.is_stuck),
+        h("span.faint", lasting(object.waiters[0]))]),
+      h("span.holder", object.fault && h("span.tag.bad", "broken"), holder ? [
+        h("span", h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", isSilent(holder)),
+        h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], lasting(holder)),
+      ] : h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
+    isOpen && details(object));
+}
+
+function objects(overview) {
+  const part = $("search").value;
+  if (!overview.objects.length) {
+    return [h("p.empty", part ? `No object’s name contains “${part}”.` : "No program uses an object now.")];
+  }
+  const longest = overview.objects[0].waiting;
+  return [
+    h("div.row.head", { "aria-hidden": true }, h("span", "Name"), h("span", "Waiting"), h("span", "Held by")),
+    h("ul", overview.objects.map((object) => row(object, longest))),
+    overview.is_cut && h("p.empty", `These are the ${overview.objects.length} busiest. Type a name to find any other.`),
+  ];
+}
+
+// --- the group
+
+function member(one) {
+  const lag = one.behind === null ? "" : one.behind ? `${number(one.behind)} behind` : "up to date";
+  return h(one.behind === null ? "li.bad" : "li.good",
+    h("span", h("bdi", one.address)), h(one.role === "leader" ? "span.tag" : "span.role", one.role),
+    h("span.faint", `replica ${one.replica}`, one.zone && [" · ", h("bdi", one.zone)]), h("span.faint", lag));
+}
+
+function event(one) {
+  const tone = { worry: ".warn", expired: ".warn", forced: ".bad", over: ".good" }[one.kind] ?? "";
+  return h(`li${tone}`, h("time.faint", clock(one.at)), h("p", sentence(one.text)));
+}
+
+function draw() {
+  const focused = document.activeElement.dataset.id;
+  const { sessions, objects: all, waiting } = latest.totals;
+  const totals = latest.namespaces.length ? `Only ${latest.namespaces.join(", ")}`
+    : `${counted(sessions ?? 0, "session")} · ${counted(all ?? 0, "object")} · ${number(waiting ?? 0)} waiting`;
+  patch($("totals"), [h("span", { title: `group ${latest.group}, as ${latest.served_by} sees it` }, totals)]);
+  patch($("urgent"), urgent(latest));
+  patch($("objects"), objects(latest));
+  patch($("members"), latest.members.map(member));
+  patch($("events"), latest.events.length ? latest.events.map(event) : [h("li", h("p.faint", "Nothing has happened."))]);
+  document.querySelector("main").hidden = false;
+  const worst = latest.objects.find((object) => object.is_stuck);
+  const news = latest.deadlocks.length ? "Deadlock · " : worst ? `${number(worst.waiting)} waiting · ` : "";
+  document.title = `${news}dthreading`;
+  // Rows change places, and the focus goes with its object.
+  [...document.querySelectorAll("[data-id]")].find((one) => one.dataset.id === focused)?.focus({ preventScroll: true });
+}
+
+// --- the connection
+
+function show(state, trouble = "") {
+  document.body.dataset.state = state;
+  $("pause").textContent = state;
+  patch($("trouble"), [trouble && h("p.notice.bad", sentence(trouble))]);
+}
+
+/** Reads one overview a line, for as long as they come. Returns whether to try again. */
+async function read(signal) {
+  const query = new URLSearchParams({ name: $("search").value });
+  if (opened) ["namespace", "open"].forEach((name, at) => query.set(name, JSON.parse(opened)[at]));
+  const silence = new AbortController();
+  let timer = setTimeout(() => silence.abort(), SILENT_MS);
+  const headers = { Authorization: `Bearer ${sessionStorage.getItem("key") ?? ""}` };
+  const answer = await fetch(`overview?${query}`, { headers, signal: AbortSignal.any([signal, silence.signal]) });
+  if (answer.status === 403) {
+    document.querySelector("main").hidden = true;
+    patch($("totals"), []);
+    show("Locked", "This page takes a key that is still good. `dthreading page` opens it with one, and `dthreading page --print` writes such an address.");
+    return false;
+  }
+  if (!answer.ok) return true;
+  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = "", part; !(part = await reader.read()).done; ) {
+    const lines = (rest + part.value).split("\n");
+    rest = lines.pop();
+    if (!lines.length) continue;
+    clearTimeout(timer);
+    timer = setTimeout(() => silence.abort(), SILENT_MS);
+    latest = JSON.parse(lines.at(-1));
+    draw();
+    show("Live");
+  }
+  return true;
+}
+
+/** Begins anew with what is wanted now. A page that nobody sees asks nothing. */
+async function follow() {
+  following.abort();
+  const { signal } = (following = new AbortController());
+  if (paused) show("Paused");
+  while (!paused && !document.hidden && (await read(signal).catch(() => true)) && !signal.aborted) {
+    show("Offline", `The replica does not answer${latest ? `. This is how it was at ${clock(latest.at)}` : ""}.`);
+    await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+    if (signal.aborted) return;
+  }
+}
+
+/** The key leaves the address bar, where it would be read over a shoulder or copied by mistake. */
+async function arrive() {
+  const [, kind, given] = location.hash.match(/^#(key|ticket)=([\w-]+)/) ?? [];
+  history.replaceState(null, "", location.pathname);
+  if (kind === "key") sessionStorage.setItem("key", given);
+  if (kind === "ticket") {
+    const answer = await fetch("key", { headers: { Authorization: `Bearer ${given}` } }).catch(() => null);
+    if (answer?.ok) sessionStorage.setItem("key", await answer.text());
+  }
+  follow();
+}
+
+let typing;
+$("search").addEventListener("input", () => {
+  paused = false;
+  clearTimeout(typing);
+  typing = setTimeout(follow, TYPING_MS);
+});
+$("pause").addEventListener("click", () => {
+  paused = !paused;
+  follow();
+});
+$("objects").addEventListener("click", ({ target }) => {
+  const id = target.closest("[data-id]")?.dataset.id;
+  if (!id) return;
+  opened = id === opened ? null : id;
+  draw();
+  follow();
+});
+addEventListener("keydown", (pressed) => {
+  if (pressed.key !== "/" || pressed.target === $("search")) return;
+  pressed.preventDefault();
+  $("search").focus();
+});
+addEventListener("hashchange", arrive);
+document.addEventListener("visibilitychange", follow);
+arrive();

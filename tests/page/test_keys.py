@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A page's key is good for as long as the proof that has earned it, and for a day at most."""
+
+from __future__ import annotations
+
+import base64
+
+import pytest
+
+from dthreading.wire.grants import Grant, moment_of
+from dthreading.wire.keys import Keys
+from replicas.daemon.page.keys import GOOD_S, TICKET_S, TICKETS_MAX, PageKeys
+from replicas.daemon.sockets.credentials import Credentials
+
+OLD, NEW = b"o" * 32, b"n" * 32
+NOW_S = moment_of("2030-01-01")
+
+
+@pytest.fixture
+def credentials() -> Credentials:
+    return Credentials(Keys.of(OLD))
+
+
+def made(credentials: Credentials, grant: Grant | None = None) -> str:
+    return PageKeys(credentials).make(credentials.keys.first, grant, "", ("shop*",), NOW_S)
+
+
+def test_any_replica_takes_it_for_a_day(credentials: Credentials) -> None:
+    key, other = made(credentials), PageKeys(Credentials(Keys.of(NEW, OLD)))
+    assert other.namespaces(key, NOW_S + GOOD_S - 1) == ("shop*",)
+    assert other.namespaces(key, NOW_S + GOOD_S) is None
+
+
+def test_it_ends_with_its_secret(credentials: Credentials) -> None:
+    assert PageKeys(Credentials(Keys.of(NEW))).namespaces(made(credentials), NOW_S) is None
+
+
+def test_it_ends_with_its_grant(credentials: Credentials) -> None:
+    keys, key = PageKeys(credentials), made(credentials, Grant("group", "ada", "operator", until="2030-01-01T01:00"))
+    assert keys.namespaces(key, NOW_S + 3599) is not None
+    assert keys.namespaces(key, NOW_S + 3600) is None
+    credentials.keys = credentials.keys._replace(revoked=frozenset({"ada"}))
+    assert keys.namespaces(key, NOW_S) is None
+
+
+def test_without_a_secret_it_ends_with_the_process() -> None:
+    keys = PageKeys(Credentials(None))
+    key = keys.make(None, None, "", (), NOW_S)
+    assert keys.namespaces(key, NOW_S) == ()
+    assert PageKeys(Credentials(None)).namespaces(key, NOW_S) is None
+
+
+def test_one_that_was_changed_is_none(credentials: Credentials) -> None:
+    keys, data = PageKeys(credentials), base64.urlsafe_b64decode(made(credentials) + "==")
+    changed = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
+    changed += [data[:at] for at in range(len(data))]
+    for text in ("a", "\xe4\xe4\xe4\xe4", *(base64.urlsafe_b64encode(one).decode() for one in changed)):
+        assert keys.namespaces(text, NOW_S) is None
+
+
+def test_a_ticket_is_good_once_and_soon(credentials: Credentials) -> None:
+    keys = PageKeys(credentials)
+    oldest, late, good, *_ = (keys.ticket("key", NOW_S) for _ in range(TICKETS_MAX + 1))
+    assert [keys.redeem(ticket, NOW_S) for ticket in (oldest, good, good)] == ["", "key", ""]
+    assert keys.redeem(late, NOW_S + TICKET_S) == ""
