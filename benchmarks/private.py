@@ -51,6 +51,7 @@ def run(options: Options) -> Section:
         ("private Semaphore, with", entered(dthreading.Semaphore()), entered(threading.Semaphore()), 2.5),
         ("private Event, is_set", called(dthreading.Event().is_set), called(threading.Event().is_set), 2.5),
         ("private Queue, put and get", passed(dthreading.queue.Queue()), passed(queue.Queue()), 1.3),
+        ("private SimpleQueue, put and get", passed(dthreading.queue.SimpleQueue()), passed(queue.SimpleQueue()), 8.0),
     ):
         pairs = [(ours(), theirs()) for _ in range(runs)]
         ns, floor_ns = (statistics.median(column) for column in zip(*pairs, strict=True))

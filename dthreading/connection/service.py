@@ -12,7 +12,6 @@ to see whether those are there. All that decides is in `session`, `route` and
 from __future__ import annotations
 
 import _thread
-import contextlib
 import os
 import select
 from collections import deque
@@ -325,11 +324,7 @@ class Service(Served):
             self._ask(self._close, None)
             self.turn(0.0)
             self.dialer.close()
-        elif self.claim:
-            # Nobody serves; nor will anybody, once it is taken.
-            with contextlib.suppress(IndexError):
-                self.claim.pop()
-        else:
+        elif not self.claim.acquire(blocking=False):  # else nobody serves, nor will anybody now
             self._ask(self._close, None)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()

@@ -62,7 +62,7 @@ class Served:
         self._serving = _thread.allocate_lock()
         """Whose `serve` it is, where there are several callers."""
         self._served_until = NEVER
-        self.claim = [None]
+        self.claim = _thread.allocate_lock()
         """Whoever takes it serves."""
 
     def turn(self, most_s: float = NEVER) -> None:
@@ -140,9 +140,7 @@ class Served:
 
     def _run(self) -> None:
         self._started(threading.current_thread())
-        try:
-            self.claim.pop()
-        except IndexError:
+        if not self.claim.acquire(blocking=False):
             return
         self.ident = _thread.get_ident()
         try:

@@ -40,12 +40,12 @@ class _Teller:
 
     def __init__(self) -> None:
         self._untold: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque(maxlen=UNTOLD_MAX)
-        self._idle = [None]
-        """Whoever takes it runs them."""
+        self._running = _thread.allocate_lock()
+        """Held for whoever runs them."""
 
     def tell(self, call: Callable[..., object], *arguments: Any) -> None:
         self._untold.append((call, arguments))
-        if self._begins():
+        if self._running.acquire(blocking=False):
             try:
                 threading.Thread(target=self._run, name="dthreading-log", daemon=True).start()
             except RuntimeError:  # too many threads, or the interpreter's end: better here than not at all
@@ -60,15 +60,8 @@ class _Teller:
                     call(*arguments)
                 except BaseException:  # noqa: BLE001 - sys.exit() in a handler, too
                     complain()
-            self._idle.append(None)
-            begun = bool(self._untold) and self._begins()  # something may have come in between
-
-    def _begins(self) -> bool:
-        try:
-            self._idle.pop()
-        except IndexError:
-            return False
-        return True
+            self._running.release()
+            begun = bool(self._untold) and self._running.acquire(blocking=False)  # something may have come since
 
 
 _teller = _Teller()

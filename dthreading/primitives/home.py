@@ -29,7 +29,7 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["AtHome", "busy", "forget", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
+__all__ = ["AtHome", "busy", "forget", "has_complaint", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
 
 sharing: Final = _thread.RLock()
 """Held while an object moves. Whoever has to know where it has gone waits for this."""
@@ -52,6 +52,11 @@ def on_its_way(proxy: AtHome) -> Proxy | None:
     return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
 
 
+def has_complaint(proxy: Proxy) -> bool:
+    """Whether its first use is worth a word, and is still to come."""
+    return proxy._home_site is None and proxy._proxy_named.complaint is not None
+
+
 class AtHome(Proxy, metaclass=HomeClass):
     """An object that nobody outside this process can reach. Its class has the layout of the shared one."""
 
@@ -70,8 +75,9 @@ class AtHome(Proxy, metaclass=HomeClass):
             cls._home_methods = operator.attrgetter("__init__", *(name for name in own if not name.startswith("_")))
             cls._home_replaces = cls._home_methods(shared)
             at_home[shared] = cls
+        if hasattr(cls, "_home_shared"):
             for name in ("__module__", "__name__", "__qualname__", "__doc__"):
-                setattr(cls, name, getattr(shared, name))
+                setattr(cls, name, getattr(cls._home_shared, name))
 
     def _home_arguments(self) -> tuple[Any, ...]:
         """With which its twin is made."""
@@ -97,6 +103,12 @@ class AtHome(Proxy, metaclass=HomeClass):
             self._proxy_named = name_at(site, id(self))
             self._home_site = None
         return self._proxy_named
+
+    def _home_seed(self, seed: str) -> None:
+        """On both sides of a fork it gets its name from this."""
+        site = self._home_site
+        if site is not None and not site[3]:
+            self._home_site = (site[0], site[1], site[2], seed)
 
     def _home_call(self, named: Name) -> None:
         """Nobody in the group knows it yet, so it can still be called otherwise."""

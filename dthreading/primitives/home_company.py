@@ -25,6 +25,7 @@ from dthreading.connection.threads import token_of
 from dthreading.primitives.home import AtHome, sharing
 from dthreading.primitives.home_locks import LockAtHome, OwnableAtHome, RLockAtHome, is_home
 from dthreading.primitives.home_rooms import BUSY_S, attach
+from dthreading.primitives.interpreter import in_one_step
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.session.calls import READ, RESTORE, TRY_ACQUIRE, WAIT_CONDITION
 from dthreading.wire.messages import Lifetime
@@ -153,7 +154,7 @@ class Company:
             wait = functools.partial(
                 client.begin, condition._proxy_target, "wait", (target, token, None), WAIT_CONDITION, (target,)
             )
-            self.calls.extend(map(operator.call, (take, wait)))
+            in_one_step((take, wait), self.calls)
         for (_, waiter), taking, call in zip(waiting, self.calls[::2], self.calls[1::2], strict=True):
             client.end(taking)
             if not client.is_parked(call):
@@ -242,10 +243,6 @@ class RLockInCompany(OwnableInCompany, RLockAtHome, shared=None):
 
 
 IN_COMPANY: Final[dict[type, Any]] = {Lock: LockInCompany, RLock: RLockInCompany}
-
-for _known, _cls in IN_COMPANY.items():
-    for _name in ("__module__", "__name__", "__qualname__", "__doc__"):
-        setattr(_cls, _name, getattr(_known, _name))
 
 
 def joined(condition: Any) -> Any:

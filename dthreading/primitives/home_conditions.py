@@ -20,9 +20,10 @@ from dthreading.errors import DThreadingError
 from dthreading.primitives.conditions import Condition
 from dthreading.primitives.entering import STRIKES_MAX
 from dthreading.primitives.holds import Hold
-from dthreading.primitives.home import AtHome, share, sharing
+from dthreading.primitives.home import AtHome, has_complaint, share, sharing
 from dthreading.primitives.home_company import IN_COMPANY, Company, Waiter, joined, wake_all
-from dthreading.primitives.home_locks import OwnableAtHome, WayOut, is_home
+from dthreading.primitives.home_locks import OwnableAtHome, is_home
+from dthreading.primitives.interpreter import WayOut, in_one_step
 from dthreading.primitives.locks import RLock
 from dthreading.primitives.proxy import timeout_in_seconds
 
@@ -75,7 +76,8 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
 
     def wait(self, timeout: float | None = None) -> bool:
         waiter = Waiter(timeout_in_seconds(timeout))
-        _use(self)
+        if has_complaint(self):
+            self._proxy_complain()
         for _ in range(STRIKES_MAX):
             try:
                 return _wait(self, waiter)
@@ -90,7 +92,8 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
         raise waiter.troubles[0]
 
     def _notify(self, n: int) -> None:
-        _use(self)
+        if has_complaint(self):
+            self._proxy_complain()
         lock, line = self._lock, self._home
         company = lock._home
         # In this order: if the lock is here after nobody was in line, nobody waits in the group either.
@@ -114,12 +117,6 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
         share(self._lock)
         joined(self)
 
-    def _home_seed(self, seed: str) -> None:
-        """On both sides of a fork it gets its name from this."""
-        site = self._home_site
-        if site is not None and not site[3]:
-            self._home_site = (site[0], site[1], site[2], seed)
-
     def _home_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
         return True
 
@@ -127,14 +124,6 @@ class ConditionAtHome(Condition, AtHome, shared=Condition):
 
 
 # --- Calls that may be under way while it moves. They are no methods: its class may be the shared one by now.
-
-
-def _use(condition: ConditionAtHome) -> None:
-    """For the first time, if that is worth a word."""
-    complaint = condition._proxy_named.complaint if condition._home_site is None else None
-    if complaint is not None:
-        condition._proxy_named = condition._proxy_named._replace(complaint=None)
-        complaint.utter()
 
 
 def _wait(condition: ConditionAtHome, waiter: Waiter) -> bool:
@@ -147,8 +136,7 @@ def _wait(condition: ConditionAtHome, waiter: Waiter) -> bool:
             if is_home(lock):
                 if not company.is_held():
                     raise RuntimeError("cannot wait on un-acquired lock")
-                steps = functools.partial(line.append, waiter), company.let_go
-                waiter.begun.extend(map(operator.call, steps))
+                in_one_step((functools.partial(line.append, waiter), company.let_go), waiter.begun)
         if not waiter.begun:
             return bool(joined(condition).wait(waiter.left()))
     moved = waiter.answer is not None
@@ -160,7 +148,7 @@ def _wait(condition: ConditionAtHome, waiter: Waiter) -> bool:
             if not moved and waiter in line and waiter.left() == 0:
                 gone: list[None] = []
                 waiter.gone = gone
-                gone.extend(map(line.remove, (waiter,)))
+                in_one_step((functools.partial(line.remove, waiter),), gone)
             if not moved and waiter not in line:
                 waiter.notified = not waiter.gone
     if moved:

@@ -26,8 +26,8 @@ from dthreading.connection.system import monotonic
 from dthreading.connection.threads import token_of
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
-from dthreading.primitives.home import AtHome, forget, homes, share, sharing, soon_s
-from dthreading.primitives.interpreter import NOBODY, Exit, Holder, holder_of, wait_for_exits
+from dthreading.primitives.home import AtHome, forget, has_complaint, homes, share, sharing, soon_s
+from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Holder, WayOut, holder_of, wait_for_exits
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.primitives.ownable import Ownable
 from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
@@ -35,7 +35,7 @@ from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["LockAtHome", "OwnableAtHome", "RLockAtHome", "WayOut", "is_home"]
+__all__ = ["LockAtHome", "OwnableAtHome", "RLockAtHome", "is_home"]
 
 LOOK_S: Final = 0.02
 """After this, whoever waits at home looks whether the lock is still there, and then after twice as long each time.
@@ -55,41 +55,30 @@ _ANYBODY: Final = Holder(0, 1)
 _ref: Final = weakref.ref
 
 
-class Door:
+class Door(Decisions):
     """One attempt to close a lock's home. It fails if a thread comes by first: what the move saw may be out of date."""
 
-    __slots__ = ("_outcome", "_unclaimed")
-
-    def __init__(self) -> None:
-        # Dictionaries, since `setdefault` and `pop` decide between threads in one step.
-        self._outcome: dict[str, Holder | None] = {}
-        self._unclaimed = {"hold": True}
+    __slots__ = ()
 
     def close(self, inside: Holder) -> bool:
         """With him inside, who has the group's lock then. Whether it has closed."""
-        return self._outcome.setdefault("inside", inside) is not None
+        return self.decide("inside", inside) is not None
 
     def closed_on(self) -> Holder | None:
         """Who was inside when it closed. None: it is open, and stays so."""
-        return self._outcome.setdefault("inside", None)
+        inside: Holder | None = self.decide("inside", None)
+        return inside
 
     def claim(self) -> bool:
         """True once: for the thread that takes over the hold of who was inside."""
-        return self._unclaimed.pop("hold", False)
+        me = object()
+        return self.decide("claimed", me) is me
 
 
 def is_home(lock: Ownable) -> bool:
     """Whether the local lock still counts. Then a later move sees all that this thread has done to it so far."""
     door = lock._home_door
     return door is None or door.closed_on() is None
-
-
-class WayOut(property):
-    """`release` and `__exit__`: of an object its own, got in C; of the class a function, as `ExitStack` wants it."""
-
-    def __call__(self, lock: Any, *error: Any) -> Any:
-        assert self.fget is not None
-        return self.fget(lock)(*error)
 
 
 class OwnableAtHome(AtHome, Ownable):
@@ -102,7 +91,7 @@ class OwnableAtHome(AtHome, Ownable):
     def _home_begin(self) -> None:
         lock = self._home_lock = type(self)._home_make()
         self._home_exit, self._home_release = Exit(), Exit()
-        self._home_exit.to, self._home_release.to = lock.__exit__, lock.release
+        self._home_exit.__call__, self._home_release.__call__ = lock.__exit__, lock.release
         self._home_door = None
         self._home_taker = _NOT_YET
         homes.add(_ref(self, forget))
@@ -161,9 +150,7 @@ class OwnableAtHome(AtHome, Ownable):
         if not is_home(self):
             return True
         self._proxy_born = generation()
-        site = self._home_site
-        if site is not None and not site[3]:
-            self._home_site = (site[0], site[1], site[2], seed)
+        self._home_seed(seed)
         _point_exits(self, functools.partial(_leave_by, reference))
         return _close_free(self)
 
@@ -220,10 +207,8 @@ def _wait(lock: OwnableAtHome, blocking: bool = True, timeout: float = -1, *, ta
 
 def _begin(lock: OwnableAtHome) -> None:
     """The first use. If nobody else shares it by name, that may be worth a word."""
-    if lock._home_site is None and lock._proxy_named.complaint is not None:
-        complaint = lock._proxy_named.complaint
-        lock._proxy_named = lock._proxy_named._replace(complaint=None)
-        complaint.utter()
+    if has_complaint(lock):
+        lock._proxy_complain()
     lock._home_taker = map(lock._home_lock.acquire, _AT_ONCE)
 
 
@@ -327,7 +312,7 @@ def _holder(lock: OwnableAtHome) -> Holder:
 
 
 def _point_exits(lock: OwnableAtHome, to: Callable[..., None]) -> None:
-    lock._home_exit.to = lock._home_release.to = to
+    lock._home_exit.__call__ = lock._home_release.__call__ = to
 
 
 def _close_free(lock: OwnableAtHome) -> bool:
@@ -383,7 +368,7 @@ def _wait_for_turn(lock: OwnableAtHome) -> None:
 
 def _reopen(lock: OwnableAtHome) -> None:
     """It stays at home after all."""
-    lock._home_exit.to, lock._home_release.to = lock._home_lock.__exit__, lock._home_lock.release
+    lock._home_exit.__call__, lock._home_release.__call__ = lock._home_lock.__exit__, lock._home_lock.release
     lock._home_stay()
     lock._home_door = None
 

@@ -25,7 +25,8 @@ from dthreading.connection import runtime
 from dthreading.connection.system import monotonic
 from dthreading.connection.threads import token_of
 from dthreading.errors import GroupUnreachable
-from dthreading.primitives.home import AtHome, forget, homes, moving, on_its_way, sharing, soon_s
+from dthreading.primitives.home import AtHome, forget, has_complaint, homes, moving, on_its_way, sharing, soon_s
+from dthreading.primitives.interpreter import WayOut
 from dthreading.session.calls import WAIT_EVENT
 
 if TYPE_CHECKING:
@@ -144,8 +145,7 @@ class Room(_threading.Condition):
         raise self._room_refusal()
 
     if not TYPE_CHECKING:
-        # The way out is one step in C: a signal handler that raises cannot come before it.
-        __exit__ = property(operator.attrgetter("_room_leave"))
+        __exit__ = WayOut(operator.attrgetter("_room_leave"))
 
     def wait(self, timeout: float | None = None) -> bool:
         """As the standard library's. But no notification is lost on who is interrupted, or late, as it comes."""
@@ -196,7 +196,7 @@ class Housed(AtHome):
     def _home_open(self, home: Any) -> None:
         """The last step of its constructor."""
         self._home = home
-        if self._home_site is None and self._proxy_named.complaint is not None:
+        if has_complaint(self):
             self._home_close()  # whoever uses it first hears of that
         homes.add(weakref.ref(self, forget))
 
@@ -239,7 +239,7 @@ class Housed(AtHome):
             room.open()
 
     def _home_move(self) -> None:
-        if self._home_site is None and self._proxy_named.complaint is not None:
+        if has_complaint(self):
             self._home_use()
         try:
             twin = self._home_twin()
@@ -267,12 +267,9 @@ class Housed(AtHome):
         return True
 
     def _home_use(self) -> None:
-        """For the first time, if that is worth a word."""
-        complaint = self._proxy_named.complaint
-        if complaint is not None:
-            self._proxy_named = self._proxy_named._replace(complaint=None)
-            self._home_reopen()
-            complaint.utter()
+        """For the first time, and that is worth a word."""
+        self._home_reopen()
+        self._proxy_complain()
 
 
 def _wait_for_others(lock: Any) -> None:
@@ -295,7 +292,7 @@ def moved_to(proxy: Any) -> Any:
         return proxy
     with sharing:
         if isinstance(proxy, Housed):
-            if proxy._home_site is None and proxy._proxy_named.complaint is not None:
+            if has_complaint(proxy):
                 proxy._home_use()
             elif on_its_way(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
                 return _InTheGroup(proxy)

@@ -30,12 +30,15 @@ class EventAtHome(Event, Housed, shared=Event):
     """A private Event."""
 
     def _home_begin(self) -> None:
-        self._home_open(_in_a_room(_threading.Event(), lets_go=True))
+        self._home_readable = home = _in_a_room(_threading.Event(), lets_go=True)
+        self._home_open(home)
 
     def is_set(self) -> bool:
-        home = self._home
-        flag: bool = home._flag if home._cond.closed is None else moved_to(self).is_set()
-        return flag
+        try:
+            return self._home_readable._flag  # type: ignore[no-any-return]  # loops poll it, so nothing else is done
+        except AttributeError:
+            pass
+        return bool(moved_to(self).is_set())
 
     def set(self) -> None:
         try:
@@ -68,6 +71,16 @@ class EventAtHome(Event, Housed, shared=Event):
             sleeper.leave()
         return bool(event.wait(None if timeout is None else timeout - (monotonic() - begun)))
 
+    def _home_close(self, *, if_new: bool = False) -> bool:
+        is_closed = super()._home_close(if_new=if_new)
+        if is_closed:
+            self._home_readable = None
+        return is_closed
+
+    def _home_reopen(self) -> None:
+        self._home_readable = self._home
+        super()._home_reopen()
+
     def _home_is_new(self) -> bool:
         return not self._home._flag and not self._home._cond._waiters
 
@@ -78,7 +91,7 @@ class EventAtHome(Event, Housed, shared=Event):
 
     def _home_inherited(self, why: object) -> None:
         up = self._home._flag
-        self._home = _in_a_room(_threading.Event(), lets_go=True)
+        self._home = self._home_readable = _in_a_room(_threading.Event(), lets_go=True)
         self._home._flag = up
 
     def __repr__(self) -> str:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import _thread
 import contextlib
 import functools
-import operator
 from collections import deque
 from itertools import repeat
 from queue import Empty
@@ -22,6 +21,7 @@ from dthreading.connection.system import monotonic
 from dthreading.primitives import parcels
 from dthreading.primitives.home import on_its_way, sharing
 from dthreading.primitives.home_rooms import Housed, Moved, moved_to
+from dthreading.primitives.interpreter import in_one_step
 from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.simple_queue import SimpleQueue
 from dthreading.session.calls import PUT_SIMPLE
@@ -38,7 +38,7 @@ _NOTHING: Final = object()
 def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
     """All of them, each in the step that takes it out."""
     with contextlib.suppress(IndexError):
-        into.extend(map(operator.call, repeat(items.popleft)))
+        in_one_step(repeat(items.popleft), into)
 
 
 class Line:
@@ -130,11 +130,20 @@ class SimpleQueueAtHome(SimpleQueue[Any], Housed, shared=SimpleQueue):
             _elsewhere(self, line).put(item)
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        if block and timeout is not None and timeout < 0:
-            raise ValueError("'timeout' must be a non-negative number")
-        seconds = timeout_in_seconds(timeout) if block else None
+        line, seconds = self._home, None
+        if block and timeout is not None:
+            if timeout < 0:
+                raise ValueError("'timeout' must be a non-negative number")
+            seconds = timeout_in_seconds(timeout)
+        elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
+            try:
+                with line.taking:
+                    if line.closed is None:
+                        return line.items.popleft()
+            except IndexError:
+                pass
         try:
-            return self._home.get(bool(block) and seconds != 0, seconds)
+            return line.get(bool(block) and seconds != 0, seconds)
         except Moved as moved:
             timeout = moved.left(timeout)
         return moved_to(self).get(block, timeout)

@@ -76,9 +76,9 @@ def _starts_a_command() -> bool:
     frame = sys._getframe(1).f_back
     if "uvloop" not in sys.modules or frame is None:
         return False
-    from opcode import opname  # noqa: PLC0415 - asyncio has imported it
+    from dthreading.primitives.bytecode import operation_at  # noqa: PLC0415 - for uvloop alone
 
-    return opname[frame.f_code.co_code[frame.f_lasti]] == "SEND" or frame.f_globals.get("__name__") == "asyncio.runners"
+    return operation_at(frame.f_code, frame.f_lasti) == "SEND" or frame.f_globals.get("__name__") == "asyncio.runners"
 
 
 def _bring_classes(unused: list[Proxy]) -> None:

@@ -1,32 +1,55 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What private locks rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
+"""What private objects rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
 
 Python runs a signal handler when a function begins, when a loop turns, and after a call; not inside C code that does
 not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor between the grant and the assignment in
-`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`.
+`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`.
+
+Of `_thread.RLock` they use what `threading` itself does: `_is_owned`, `_release_save` and `_at_fork_reinit`.
 """
 
 import operator
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-__all__ = ["NOBODY", "Exit", "Holder", "holder_of", "wait_for_exits"]
+__all__ = ["NOBODY", "Decisions", "Exit", "Holder", "WayOut", "holder_of", "in_one_step", "wait_for_exits"]
+
+
+def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:
+    """Calls these functions of C, and appends to `results` what each returns: no interrupt comes between them."""
+    results.extend(map(operator.call, steps))
+
+
+class Decisions(dict[str, Any]):
+    """`decide(question, answer)` returns the answer of whichever thread came first: one step, also without the GIL."""
+
+    __slots__ = ()
+    decide = dict[str, Any].setdefault
+
+
+class WayOut(property):
+    """A method that is whatever `fget` finds in the object: with no Python before it, if that is C. Of the class it is
+    a function, as `ExitStack` wants it.
+    """
+
+    def __call__(self, owner: Any, *arguments: Any) -> Any:
+        assert self.fget is not None
+        return self.fget(owner)(*arguments)
 
 
 class Exit:
-    """Calls `to`, with no Python code before it. A `with` keeps its `__exit__` from its beginning, so that is one of
-    these, which can be pointed elsewhere meanwhile.
+    """A callable whose `__call__` is its own, and can be replaced. A `with` keeps its `__exit__` from its beginning, so
+    that is one of these, which can be pointed elsewhere meanwhile.
     """
 
-    __slots__ = ("to",)
-    to: Callable[..., Any]
-    __call__ = property(operator.attrgetter("to"))
+    __slots__ = ("__call__",)
+    __call__: Callable[..., Any]
 
 
 def wait_for_exits() -> None:
-    """Returns once no thread is between reading an `Exit.to` and the end of that call, if that is one of C.
+    """Returns once no thread is between reading an `Exit.__call__` and the end of that call, if that is one of C.
 
     The GIL sees to that. Without it, a look at all frames stops every thread, and none stops in the middle of C code.
     """

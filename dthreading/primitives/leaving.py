@@ -20,18 +20,18 @@ __all__ = ["leaves_items"]
 ANSWER_S: Final = 1.0
 """The most that the end of the process waits for each step of an answer."""
 
-_queues: Final[list[bool]] = []
-"""Not empty once an unnamed queue was made that others may share."""
+_has_queues = False
+"""Whether an unnamed queue was made that others may share."""
 
 
 def leaves_items() -> None:
     """Here is an unnamed queue that others may share."""
-    if not _queues:
-        _queues.append(True)
+    global _has_queues  # noqa: PLW0603 - a fact of the process
+    _has_queues = True
 
 
 def _say_what_ends() -> None:
-    if not _queues or not config.current().embedded:
+    if not _has_queues or not config.current().embedded:
         return
     left = []
     with contextlib.suppress(OSError, DThreadingError):  # no group runs, or one of version 0.1.0 that has no answer

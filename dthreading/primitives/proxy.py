@@ -143,14 +143,18 @@ class Proxy:
 
     def _proxy_settle(self) -> None:
         """The first use. It may run in two threads at once; both do the same."""
+        self._proxy_complain()
+        target = self._proxy_target
+        target.namespace, target.name, target.lifetime = self._proxy_named.settle(config.bind())
+        self._proxy_on_record()
+        self._proxy_settled = True  # last: another thread goes by it, and so does this one after an interrupt
+
+    def _proxy_complain(self) -> None:
+        """Says what is to be said of its name, once."""
         named = self._proxy_named
         if named.complaint is not None:
             self._proxy_named = named._replace(complaint=None)
             named.complaint.utter()
-        target = self._proxy_target
-        target.namespace, target.name, target.lifetime = named.settle(config.bind())
-        self._proxy_on_record()
-        self._proxy_settled = True  # last: another thread goes by it, and so does this one after an interrupt
 
     def _proxy_on_record(self) -> None:
         """Looks up what this process knows of the object: it goes by its name, and outlives this proxy."""

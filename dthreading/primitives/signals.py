@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import threading as _threading
 import warnings
-from typing import TYPE_CHECKING, ClassVar, Never
+from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading.connection import runtime
 from dthreading.connection.telling import logger
@@ -163,6 +163,9 @@ class Event(Proxy):
     __module__ = "dthreading"
     _proxy_kind: ClassVar = "Event"
     _proxy_probe = ("is_set", ())
+    __slots__ = ("__dict__", "_home_readable")
+    _home_readable: Any
+    """While it is at home: `_home`, or None once that is closed."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:

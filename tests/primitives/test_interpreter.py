@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What private locks rely on in CPython. `make compat` runs this on every interpreter."""
+"""What private objects rely on in CPython. `make compat` runs this on every interpreter."""
 
 import _thread
+import contextlib
+import operator
+import signal
 import sys
 import time
 
 import pytest
 
-from dthreading.primitives.interpreter import NOBODY, Exit, holder_of, wait_for_exits
+from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, WayOut, holder_of, in_one_step, wait_for_exits
 
 
 def test_an_rlock_tells_other_threads_who_has_it(background):
@@ -20,7 +23,7 @@ def test_an_rlock_tells_other_threads_who_has_it(background):
 
 def test_an_exit_runs_no_python_and_can_be_pointed_elsewhere():
     lock, leave, frames = _thread.allocate_lock(), Exit(), []
-    leave.to = lock.__exit__
+    leave.__call__ = lock.__exit__
     lock.acquire()
     before = sys.getprofile()
     sys.setprofile(lambda frame, event, _: event == "call" and frames.append(frame))
@@ -28,14 +31,14 @@ def test_an_exit_runs_no_python_and_can_be_pointed_elsewhere():
     sys.setprofile(before)
     assert not frames
     assert not lock.locked()
-    leave.to = max
+    leave.__call__ = max
     assert leave(1, 2) == 2
 
 
 @pytest.mark.usefixtures("_hasty")
 def test_no_exit_goes_the_old_way_once_it_was_waited_for(background):
     leave, stop = Exit(), []
-    leave.to = id
+    leave.__call__ = id
 
     def call():
         while not stop:
@@ -46,10 +49,10 @@ def test_no_exit_goes_the_old_way_once_it_was_waited_for(background):
     try:
         for _ in range(300):
             calls = []
-            leave.to = calls.append
+            leave.__call__ = calls.append
             while not calls:
                 time.sleep(0)
-            leave.to = id
+            leave.__call__ = id
             wait_for_exits()
             count = len(calls)
             time.sleep(0)
@@ -58,3 +61,73 @@ def test_no_exit_goes_the_old_way_once_it_was_waited_for(background):
         stop.append(True)
     for thread in threads:
         thread.result()
+
+
+@pytest.fixture
+def interrupt():
+    """A function of C after which Ctrl-C is due."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield _thread.interrupt_main
+    signal.signal(signal.SIGINT, before)
+
+
+def test_no_interrupt_comes_between_steps_of_c(interrupt):
+    results = []
+    with pytest.raises(KeyboardInterrupt):
+        in_one_step((interrupt, int), results)
+    assert results == [None, 0]
+
+
+def test_no_interrupt_comes_between_a_grant_and_the_variable_of_a_loop(interrupt):
+    def take():
+        nonlocal taken
+        for taken in map(operator.call, [interrupt]):
+            break
+        time.sleep(0)
+
+    taken = False
+    with pytest.raises(KeyboardInterrupt):
+        take()
+    assert taken is None
+
+
+def test_no_interrupt_comes_before_a_way_out(interrupt):
+    class Guarded:
+        __exit__ = WayOut(operator.attrgetter("lock.__exit__"))
+        lock = _thread.allocate_lock()
+
+        def __enter__(self):
+            self.lock.acquire()
+
+    def leave():
+        with guarded:
+            (_,) = map(operator.call, [interrupt])
+        time.sleep(0)
+
+    guarded = Guarded()
+    with pytest.raises(KeyboardInterrupt):
+        leave()
+    assert not guarded.lock.locked()
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(guarded)
+    assert not guarded.lock.locked()
+
+
+@pytest.mark.usefixtures("_hasty")
+def test_all_threads_hear_of_one_decision(background):
+    values = [Decisions() for _ in range(5000)]
+    threads = [background(lambda own: [value.decide("whose", own) for value in values], number) for number in range(3)]
+    first, *others = [thread.result() for thread in threads]
+    assert others == [first, first]
+
+
+def test_an_rlock_has_what_threading_uses_of_it(background):
+    lock = _thread.RLock()
+    lock.acquire()
+    lock.acquire()
+    assert lock._is_owned()
+    assert not background(lock._is_owned).result()
+    assert lock._release_save() == (2, _thread.get_ident())
+    assert background(lock.acquire, False).result()
+    lock._at_fork_reinit()
+    assert holder_of(lock) is NOBODY
