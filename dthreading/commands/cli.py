@@ -24,6 +24,7 @@ from dthreading.commands import (
     sessions,
     status,
     top,
+    up,
     why,
 )
 from dthreading.commands.output import complain
@@ -111,6 +112,7 @@ def make_parser() -> argparse.ArgumentParser:
     grant.add_parser(commands, common)
     members.add_parser(commands, common)
     members.add_recovery(commands)
+    up.add_parser(commands)
     objects.add_parser(commands, common)
     docs.add_parser(commands)
     return parser

@@ -101,8 +101,7 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         values["secret_file"] = SECRET
     if not values.get("memory"):
         values.setdefault("data_dir", DATA)
-    named = {f"--{key.replace('_', '-')}": value for key, value in values.items() if value is not False}
-    chosen = options.parse([name if value is True else f"{name}={value}" for name, value in named.items()], {})
+    chosen = service.parsed(values)
     _check(chosen, values, root)
     secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None
     places = (chosen.listen, chosen.metrics, chosen.page, chosen.names and chosen.names.listen)

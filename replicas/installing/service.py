@@ -11,9 +11,10 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from replicas.installing.steps import Step
+from replicas.daemon.settings import options
+from replicas.installing.steps import Step, write
 
-__all__ = ["CONFIG", "DATA", "SECRET", "UNIT", "Service", "install", "uninstall"]
+__all__ = ["CONFIG", "DATA", "SECRET", "UNIT", "Service", "install", "options_text", "parsed", "uninstall", "user_unit"]
 
 NAME: Final = "dthreading"
 """Of the unit, its user and his group."""
@@ -23,6 +24,16 @@ CONFIG: Final = f"{SETTINGS}/server.toml"
 SECRET: Final = f"{SETTINGS}/secret"
 DATA: Final = "/var/lib/dthreading"
 UNIT: Final = "/etc/systemd/system/dthreading.service"
+
+_SUPERVISED: Final = """\
+# It says once a second that it is alive. One that hangs is ended, and started again.
+WatchdogSec=30
+Restart=on-failure
+RestartSec=5
+# Exit codes that need a person: a restart would hide them.
+RestartPreventExitStatus=3 4 5 6 7
+LimitNOFILE=65536
+"""
 
 _UNIT_TEXT: Final = """\
 # SPDX-License-Identifier: Apache-2.0
@@ -39,14 +50,7 @@ User=dthreading
 StateDirectory=dthreading
 StateDirectoryMode=0700
 ExecStart={program} --config /etc/dthreading/server.toml
-# It says once a second that it is alive. One that hangs is ended, and started again.
-WatchdogSec=30
-Restart=on-failure
-RestartSec=5
-# Exit codes that need a person: a restart would hide them.
-RestartPreventExitStatus=3 4 5 6 7
-LimitNOFILE=65536
-
+{supervised}
 # It needs its state, its secret and the network; for a port below 1024, CAP_NET_BIND_SERVICE in these two lines.
 CapabilityBoundingSet={capability}
 AmbientCapabilities={capability}
@@ -65,6 +69,22 @@ LockPersonality=yes
 
 [Install]
 WantedBy=multi-user.target
+"""
+
+# A user's own systemd cannot wall a service in, and does not know when the network is there: it tries again.
+_USER_UNIT_TEXT: Final = """\
+# One replica, as `dthreading up` writes it.
+[Unit]
+Description=dthreading replica
+
+[Service]
+Type=notify
+ExecStart={program} --config {config}
+{supervised}UMask=0077
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=default.target
 """
 
 
@@ -86,10 +106,34 @@ class Service(NamedTuple):
         """The text of its unit file."""
         return _UNIT_TEXT.format(
             program=_quoted(self.program),
+            supervised=_SUPERVISED,
             data=_quoted(self.data),
             capability="CAP_NET_BIND_SERVICE" if self.has_low_port else "",
             writable="" if self.data == DATA else f"ReadWritePaths={_quoted(self.data)}\n",
         )
+
+
+def user_unit(program: str, config: str) -> str:
+    """The text of a unit for a user's own systemd."""
+    return _USER_UNIT_TEXT.format(program=_quoted(program), config=_quoted(config), supervised=_SUPERVISED)
+
+
+def options_text(values: Mapping[str, Any]) -> str:
+    """A replica's file. What JSON writes of texts, numbers and truth is TOML as well."""
+    return "".join(
+        f"{key.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items()
+    )
+
+
+def parsed(values: Mapping[str, Any]) -> options.Options:
+    """What a replica would make of that file.
+
+    Raises:
+        BadOptions: it would refuse it.
+
+    """
+    named = {f"--{key.replace('_', '-')}": value for key, value in values.items() if value is not False}
+    return options.parse([name if value is True else f"{name}={value}" for name, value in named.items()], {})
 
 
 def install(service: Service, root: str = "") -> Iterator[Step]:
@@ -100,14 +144,10 @@ def install(service: Service, root: str = "") -> Iterator[Step]:
     user = f'u {NAME} - "dthreading replica" {DATA}'
     yield Step(f"make the user {NAME}, who cannot log in", ("systemd-sysusers", *within, "--inline", user))
     if service.secret is not None:
-        yield _write("the group's secret", root + SECRET, "600", service.secret)
+        yield write("the group's secret", root + SECRET, "600", service.secret)
     if service.options is not None:
-        # What JSON writes of texts, numbers and truth is TOML as well.
-        lines = [
-            f"{key.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n"
-            for key, value in service.options.items()
-        ]
-        yield _write(f"the options ({', '.join(map(str.strip, lines))})", root + CONFIG, "644", "".join(lines).encode())
+        text = options_text(service.options)
+        yield write(f"the options ({', '.join(text.splitlines())})", root + CONFIG, "644", text.encode())
     data = _quoted(service.data)
     yield Step(
         f"give that user {service.data}, closed to others, and let him read the secret",
@@ -119,7 +159,7 @@ def install(service: Service, root: str = "") -> Iterator[Step]:
         places = ("--config", root + CONFIG, "--data-dir", root + service.data)
         yield Step("make a new group of the backup", (service.program, *places, "--restore", service.backup))
     low = ", with the right to ports below 1024" if service.has_low_port else ""
-    yield _write(f"the unit{low}", root + UNIT, "644", service.unit().encode())
+    yield write(f"the unit{low}", root + UNIT, "644", service.unit().encode())
     yield Step("let it start with the machine", ("systemctl", *within, "enable", NAME))
     if not root:
         yield _RELOAD
@@ -149,10 +189,6 @@ def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, ha
 _RELOAD: Final = Step("tell systemd", ("systemctl", "daemon-reload"))
 
 _EMPTY: Final = 'test ! -d "$1" || { find "$1/" -xdev -mindepth 1 -delete && { rmdir "$1" || chown root:root "$1"; }; }'
-
-
-def _write(what: str, path: str, mode: str, text: bytes) -> Step:
-    return Step(f"write {what}", ("install", "-D", "-m", mode, "/dev/stdin", path), text)
 
 
 def _quoted(path: str) -> str:

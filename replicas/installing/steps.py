@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-__all__ = ["Host", "Step", "StepFailed", "perform", "this_host"]
+__all__ = ["Host", "Step", "StepFailed", "perform", "this_host", "write"]
 
 
 class Step(NamedTuple):
@@ -22,6 +22,11 @@ class Step(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.what}\n    {shlex.join(self.command)}"
+
+
+def write(what: str, path: str, mode: str, text: bytes) -> Step:
+    """The step that makes a file, and the folders above it."""
+    return Step(f"write {what}", ("install", "-D", "-m", mode, "/dev/stdin", path), text)
 
 
 Host: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]

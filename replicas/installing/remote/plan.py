@@ -1,0 +1,173 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The file of hosts, read and checked: a table for each host, and above them what holds for all."""
+
+from __future__ import annotations
+
+import shlex
+import tomllib
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from dthreading.wire.keys import default_secret_path
+from dthreading.wire.text import family_of, text_of
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.locating import DEFAULT_PORT, GROUP_SIZES, is_everywhere
+from replicas.daemon.settings.option_table import OPTIONS, Kind
+from replicas.daemon.settings.options import PATHS
+from replicas.installing.service import parsed
+
+__all__ = ["Entry", "Plan", "read_plan"]
+
+OF_GROUP: Final = {"replicas": Kind.WHOLE, "secret_file": Kind.TEXT, "modules": Kind.LIST}
+OF_HOST: Final = dict.fromkeys(("ssh", "address", "python", "folder"), Kind.TEXT)
+OURS: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", *PATHS})
+"""Options of a replica that `up` decides."""
+OF_REPLICA: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in OURS}
+
+
+class Entry(NamedTuple):
+    """One host."""
+
+    name: str
+    ssh: tuple[str, ...]
+    """As typed after `ssh`."""
+    address: str
+    """HOST:PORT, where the others find its replica."""
+    python: str
+    """Empty: whichever is new enough."""
+    folder: str
+    environment: dict[str, str]
+    """Of its replica. It may hold secrets."""
+    options: dict[str, Any]
+    """Of its replica."""
+    ports: tuple[Address, ...]
+    """All that its replica listens at."""
+
+
+class Plan(NamedTuple):
+    """What the file says."""
+
+    file: str
+    hosts: tuple[Entry, ...]
+    replicas: int
+    """So many of the hosts have one; the others are spare."""
+    secret_file: Path
+    modules: tuple[str, ...]
+    """Of the user's, which his replicated classes import."""
+
+
+def read_plan(file: str) -> Plan:
+    """Asks no host.
+
+    Raises:
+        BadOptions: with the one sentence that says what to change.
+
+    """
+    try:
+        table = tomllib.loads(text_of(Path(file).read_bytes()))
+    except OSError as error:
+        raise BadOptions(f"{file} cannot be read: {error.strerror}") from None
+    except tomllib.TOMLDecodeError as error:
+        raise BadOptions(f"{file} is not a TOML file: {error}") from None
+    except ValueError as error:
+        raise BadOptions(f"{file} {error}") from None
+    environment = _variables(table.pop("environment", {}), f"{file}:")
+    tables = {name: value for name, value in table.items() if isinstance(value, dict)}
+    above = {key: value for key, value in table.items() if key not in tables}
+    shared = {key: kind for key, kind in OF_HOST.items() if key not in {"ssh", "address"}}
+    common = _checked(above, OF_GROUP | shared | OF_REPLICA, f"{file}:")
+    if not tables:
+        raise BadOptions(f"{file} names no host: each is a table, as [one]")
+    hosts = []
+    for name, about in tables.items():
+        where = f"{file}: [{name}]"
+        variables = environment | _variables(about.pop("environment", {}), where)
+        own = _checked(about, OF_HOST | OF_REPLICA, where) | {"environment": variables}
+        try:
+            hosts.append(_entry(name, common | own))
+        except BadOptions as error:
+            raise BadOptions(f"{where} {error}") from None
+    _check_together(hosts, file)
+    most = min(len(hosts), max(GROUP_SIZES))
+    replicas = common.get("replicas", max(size for size in GROUP_SIZES if size <= most))
+    if not 1 <= replicas <= most:
+        raise BadOptions(f"{file}: replicas = {replicas} cannot be: these hosts can have from 1 to {most}")
+    secret_file = _path(common.get("secret_file") or default_secret_path(), Path(file).absolute().parent)
+    return Plan(file, tuple(hosts), replicas, secret_file, tuple(common.get("modules", "").replace(",", " ").split()))
+
+
+def _checked(table: dict[str, Any], known: dict[str, Kind], where: str) -> dict[str, Any]:
+    values: dict[str, Any] = {}
+    for written, value in table.items():
+        key = written.replace("-", "_")
+        if isinstance(value, dict):
+            raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
+        if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+            raise BadOptions(f"{where} has a list [[{written}]]: each host is a table of its own name, as [one]")
+        if key not in known:
+            if key in OF_GROUP | OF_HOST:
+                place = "above the first host" if key in OF_GROUP else "in the table of a host, as below [one]"
+                raise BadOptions(f"{where} {written} belongs {place}")
+            names = ", ".join(sorted(known)).replace("_", "-")
+            raise BadOptions(f"{where} has an unknown key {written!r}; known are {names}")
+        values[key] = known[key].check(f"{where} {written}", value)
+        if isinstance(value, str) and not (value and value.isprintable() and value == value.strip()):
+            raise BadOptions(f"{where} {written} = {value!a} is empty, or has blanks around it or invisible characters")
+    return values
+
+
+def _variables(table: object, where: str) -> dict[str, str]:
+    if not isinstance(table, dict) or not all(
+        name.isascii() and name.isidentifier() and isinstance(value, str) and "\0" not in value
+        for name, value in table.items()
+    ):
+        raise BadOptions(f'{where} environment must be a table of strings, as {{ NAME = "value" }}')
+    if "PYTHONPATH" in table:
+        raise BadOptions(f"{where} environment cannot set PYTHONPATH: `modules` copies your code to the hosts")
+    return table
+
+
+def _entry(name: str, values: dict[str, Any]) -> Entry:
+    try:
+        ssh = tuple(shlex.split(values["ssh"])) if "ssh" in values else (name,)
+    except ValueError as error:
+        raise BadOptions(f"ssh is not what a shell would take: {error}") from None
+    host = ssh[-1].rpartition("@")[2]
+    if ssh[0] == "ssh" or not host or host.startswith("-") or host.isdecimal() or host.count(":") == 1:
+        raise BadOptions('ssh is what is typed after that word, and ends with the host, as "-p 2222 me@one"')
+    address = _address(values.get("address", host))
+    folder = values.get("folder", f"~/.local/share/dthreading/replica-{address.port}")
+    if {*folder} & {*":$\\'\""}:
+        raise BadOptions(f"folder {folder!r} has a character that Python or systemd would take for something else")
+    options = {"listen": str(address), "advertise": str(address)}
+    options |= {key: value for key, value in values.items() if key in OF_REPLICA}
+    chosen = parsed(options)
+    ports = (Address.parse(options["listen"]), chosen.metrics, chosen.names and chosen.names.listen)
+    python = values.get("python", "")
+    return Entry(name, ssh, str(address), python, folder, values["environment"], options, tuple(filter(None, ports)))
+
+
+def _address(text: str) -> Address:
+    has_port = ":" in text and not family_of(text) and not text.endswith("]")
+    address = Address.parse(text if has_port else str(Address(text.strip("[]"), DEFAULT_PORT)))
+    if address.path or not address.port or is_everywhere(address) or {*address.host} & {*" ,/@"}:
+        raise BadOptions(f'{text!r} is no address at which others could find it: write address = "HOST" or HOST:PORT')
+    return address
+
+
+def _path(text: str, here: Path) -> Path:
+    try:
+        return here / Path(text).expanduser()
+    except RuntimeError:
+        raise BadOptions(f"{text} begins with the home of a user who is not known here") from None
+
+
+def _check_together(hosts: list[Entry], file: str) -> None:
+    seen: dict[object, str] = {}
+    for host in hosts:
+        for what, value in (("address", host.address.lower()), ("folder", (host.ssh, host.folder))):
+            if (first := seen.setdefault(value, host.name)) != host.name:
+                raise BadOptions(f"{file}: [{first}] and [{host.name}] have the same {what}")
+    near = [host for host in hosts if Address.parse(host.address).is_local]
+    if near and any(host.ssh != near[0].ssh or host not in near for host in hosts):
+        raise BadOptions(f"{file}: [{near[0].name}] is at {near[0].address}, where the other hosts cannot reach it")

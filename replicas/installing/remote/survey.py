@@ -1,0 +1,173 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a host has, and what it lacks. This file is sent there and run, so it needs the standard library alone.
+
+It changes nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import os
+import platform
+import shutil
+import socket
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+import tomllib
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+__all__ = ["Facts", "lacks", "look"]
+
+ROOM_BYTES: Final = 300_000_000
+"""For two versions of the package, and a log until its first snapshot."""
+
+REACH_S: Final = 5.0
+"""A host that has not even refused a connection by then is behind a firewall that drops it."""
+
+FORGETFUL: Final = frozenset({"tmpfs", "ramfs", "nobarrier", "barrier=0", "volatile", "fsync=volatile"})
+"""File systems, and options of others, that lose what was synced when the power goes."""
+
+BUNDLES: Final = "lib/dthreading-*"
+"""By these a replica's folder is known."""
+
+
+class Facts(NamedTuple):
+    """What `look` finds."""
+
+    folder: str
+    python: str
+    python_version: str
+    abi: str
+    """As in the names of wheels."""
+    machine: str
+    glibc: str
+    """Empty: it has another C library."""
+    files: dict[str, str]
+    """The digests of what was written there."""
+    libraries: list[str]
+    """The bundles that it has."""
+    version: str
+    options: dict[str, Any]
+    has_data: bool
+    has_systemd: bool
+    lingers: bool
+    """Whether this user's systemd runs while he is not logged in."""
+    is_started: bool
+    """Whether there is something to stop, if only attempts to start."""
+    is_running: bool
+
+
+def look(folder: str, unit: str, identity: str) -> dict[str, Any]:
+    """The `Facts`."""
+    home = Path.home() / Path(folder).expanduser()
+    files = {}
+    for name in ("secret", "server.toml", "version", "bin/dthreading", "bin/dthreading-server", unit):
+        with contextlib.suppress(FileNotFoundError):
+            files[name] = (home / name).read_bytes()
+    # What was started in one way is stopped in that way.
+    shown = {} if (home / "pid").exists() else _shown("systemctl", "--user", "show", unit)
+    is_loaded = shown.get("LoadState") == "loaded"
+    is_running = _is_locked(home / "pid") or (
+        is_loaded and (shown["SubState"] in {"start", "running"} or (shown["SubState"] == "dead" and "Job" in shown))
+    )
+    library, library_version = platform.libc_ver()
+    return Facts(
+        folder=str(home),
+        python=sys.executable,
+        python_version=sysconfig.get_python_version(),
+        abi=f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}",
+        machine=f"{sys.platform} {platform.machine()}",
+        glibc=library_version if library == "glibc" else "",
+        files={name: hashlib.sha256(text).hexdigest() for name, text in files.items()},
+        libraries=[path.name for path in home.glob(BUNDLES)],
+        version=files.get("version", b"").decode().strip(),
+        options=tomllib.loads(files.get("server.toml", b"").decode()),
+        has_data=(home / "data" / identity).exists(),
+        has_systemd=bool(shown),
+        lingers=bool(shown) and _shown("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes",
+        is_started=is_loaded or is_running,
+        is_running=is_running,
+    )._asdict()
+
+
+def lacks(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, Any]:
+    """What keeps it from having a replica, a sentence each; and its time."""
+    if sys.platform != "linux":
+        return {"lacks": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
+    with ThreadPoolExecutor() as pool:
+        found = [*_of_disk(Path(folder)), *map(_of_port, ports), *pool.map(_of_way, peers)]
+    return {"lacks": [sentence for sentence in found if sentence], "time": time.time()}
+
+
+def _shown(*command: str) -> dict[str, str]:
+    """The properties that a program of systemd's prints; none where that does not run."""
+    if shutil.which(command[0]) is None:
+        return {}
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+    pairs = (line.partition("=") for line in done.stdout.splitlines())
+    return {} if done.returncode else {name: value for name, _, value in pairs if value}
+
+
+def _is_locked(path: Path) -> bool:
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except FileNotFoundError:
+        pass
+    return False
+
+
+def _of_disk(folder: Path) -> Iterator[str]:
+    there = next(path for path in (folder, *folder.parents) if path.exists()).resolve()
+    if any(path.name != "lost+found" for path in folder.glob("*")) and not any(folder.glob(BUNDLES)):
+        yield f"{folder} holds other files: name an empty `folder`"
+    rows = [line.replace("\\040", "\0").split() for line in Path("/proc/self/mounts").read_text().splitlines()]
+    mounts = {Path(row[1].replace("\0", " ")): {row[2], *row[3].split(",")} for row in rows}
+    mount: set[str] = next((mounts[path] for path in (there, *there.parents) if path in mounts), set())
+    if forgetful := mount & FORGETFUL:
+        yield f"{there} does not keep what was synced ({min(forgetful)}): name a `folder` on a disk"
+    if "noexec" in mount:
+        yield f"no program may run in {there} (noexec): name another `folder`"
+    try:
+        with tempfile.TemporaryFile(dir=there, buffering=0) as file:
+            file.write(bytes(4096))
+            os.fsync(file.fileno())
+    except OSError as error:
+        yield f"nothing can be written and synced in {there} ({error.strerror}): name another `folder`"
+    if (free := shutil.disk_usage(there).free) < ROOM_BYTES:
+        yield f"{there} has {free // 10**6} MB left, and a replica needs {ROOM_BYTES // 10**6}"
+
+
+def _of_port(place: tuple[str, int]) -> str:
+    host, port = place
+    try:
+        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        socket.create_server(address, family=family).close()
+    except PermissionError:
+        return f"this user may not listen at port {port}: take one above 1023, or net.ipv4.ip_unprivileged_port_start"
+    except socket.gaierror as error:
+        return f"it cannot look up {host} ({error.strerror}): say its `address`"
+    except OSError as error:
+        why = os.strerror(error.errno or 0)
+        return f"it cannot listen at {host}:{port} ({why}): mend its `address`, or say where to `listen`"
+    return ""
+
+
+def _of_way(place: tuple[str, int]) -> str:
+    try:
+        socket.create_connection(place, REACH_S).close()
+    except ConnectionRefusedError:  # nobody listens there yet, and the host has said so
+        pass
+    except OSError as error:
+        return f"it does not reach {place[0]}:{place[1]} ({error.strerror or error}): look at address and firewall"
+    return ""
