@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`asyncio` for programs that run as many processes: `import dthreading.asyncio as asyncio`.
 
-Lock, Semaphore, BoundedSemaphore, Event, Condition, Barrier, Queue, LifoQueue and PriorityQueue are those that threads
+Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier and the queues are those that threads
 have under the same names in the same group. All other names are asyncio's own.
 
     classes   what users make: asyncio's own objects while they are private
@@ -12,10 +12,11 @@ have under the same names in the same group. All other names are asyncio's own.
 import asyncio as _asyncio
 import importlib as _importlib
 
-__all__ = list(_asyncio.__all__)
+__all__ = [*_asyncio.__all__, "ReadWriteLock"]  # noqa: PLE0604 - found by `__getattr__`
 
 _OURS = frozenset({
-    "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "Semaphore",
+    "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "ReadWriteLock",
+    "Semaphore",
 })  # fmt: skip
 """Imported when the first of them is asked for. All else is looked up in asyncio at each use: tools patch it there."""
 

@@ -30,6 +30,7 @@ from dthreading.asyncio.classes import LifoQueue as LifoQueue
 from dthreading.asyncio.classes import Lock as Lock
 from dthreading.asyncio.classes import PriorityQueue as PriorityQueue
 from dthreading.asyncio.classes import Queue as Queue
+from dthreading.asyncio.classes import ReadWriteLock as ReadWriteLock
 from dthreading.asyncio.classes import Semaphore as Semaphore
 
 if sys.version_info >= (3, 13):

@@ -23,6 +23,7 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Iterable
 
+    from dthreading.asyncio.shared import Side
     from dthreading.wire.values import Serializer
 
 __all__ = [
@@ -34,6 +35,7 @@ __all__ = [
     "Lock",
     "PriorityQueue",
     "Queue",
+    "ReadWriteLock",
     "Semaphore",
 ]
 
@@ -158,6 +160,35 @@ class Lock(_Shareable, asyncio.Lock):
         _share(self)
         fence: int | None = self._proxy_methods.fence.fget(self)
         return fence
+
+
+class ReadWriteLock(_Shareable):
+    """`dthreading.ReadWriteLock` for tasks: `async with lock.reader:`, `async with lock.writer:`.
+
+    asyncio has none of its own, so a private one, too, is the group's from the start.
+
+    Args:
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading.asyncio"
+    _proxy_kind = "ReadWriteLock"
+
+    if TYPE_CHECKING:
+
+        @property
+        def reader(self) -> Side:
+            """The side that many may hold at once."""
+            ...
+
+        @property
+        def writer(self) -> Side:
+            """The side that keeps everybody else out."""
+            ...
+
+    def __init__(self, *, name: str | None = None) -> None:
+        self._proxy_be(self._proxy_kind, self._proxy_name(name) or _unknown(self._proxy_kind))
 
 
 class Condition(_Shareable, asyncio.Condition):

@@ -26,6 +26,7 @@ from dthreading.connection.telling import logger
 from dthreading.errors import LockLost
 from dthreading.kinds import KINDS
 from dthreading.primitives import parcels
+from dthreading.primitives.read_write_lock import without_last
 from dthreading.primitives.records import record_of
 from dthreading.primitives.signals import CHANGE_IN_TURN
 from dthreading.primitives.simple_queue import read_item
@@ -182,6 +183,62 @@ class Lock(Entered):
             return None
         self._proxy._check_valid(hold)
         return hold.fence
+
+
+class Side(Entered):
+    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it."""
+
+    def __init__(self, lock: ReadWriteLock, *, writes: bool) -> None:
+        self._lock, self._proxy, self._writes = lock, lock._proxy, writes
+
+    async def __aenter__(self) -> None:
+        await self.acquire()
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        """Wait until it is ours. A task that holds only the reader is refused the writer, by RuntimeError."""
+        return self._acquire(task_token())
+
+    async def _acquire(self, task: int) -> bool:
+        question = self._proxy._enter(task, self._writes, waits=True)
+        try:
+            return question is None or bool(self._proxy._note(task, self._writes, await loops.ask(question)))
+        except TypeError as error:
+            self._proxy._explain(error)
+            raise
+
+    def release(self) -> Said:
+        """Go one level up, and give it back at the last. Returns at once, and can be awaited."""
+        task = task_token()
+        level, rest = without_last(self._proxy._levels_of(task), self._writes)
+        self._proxy._proxy_holds.note(task, rest)
+        self._proxy._check_valid(level)
+        question = Question(self._target, "release", (level.fence,), calls.RELEASE, (), level.session)
+        return loops.Said(question, None) if level in rest else loops.say(question, self)
+
+    def locked(self) -> bool:
+        """Whether anybody holds this side, in any process."""
+        return bool(self._read("state")[self._writes])
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token of this task's hold, as a thread has it."""
+        fence: int | None = self._proxy._fence_of(task_token(), self._writes)
+        return fence
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        return getattr, (self._lock, "writer" if self._writes else "reader")
+
+
+class ReadWriteLock(Shared):
+    """To its proxy each task is a thread."""
+
+    @property
+    def reader(self) -> Side:
+        return Side(self, writes=False)
+
+    @property
+    def writer(self) -> Side:
+        return Side(self, writes=True)
 
 
 class Condition(Entered):
@@ -439,6 +496,7 @@ class Queue(Shared):
 _METHODS: Final[dict[str, type[Shared]]] = {
     "Lock": Lock,
     "RLock": Lock,
+    "ReadWriteLock": ReadWriteLock,
     "Condition": Condition,
     "Semaphore": Semaphore,
     "BoundedSemaphore": Semaphore,

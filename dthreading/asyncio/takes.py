@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from dthreading.connection.loops import running_loop
-from dthreading.connection.threads import Ticket, new_token, thread_token
+from dthreading.connection.threads import Ticket, thread_token
 from dthreading.primitives.records import Record, is_own, outliving
 
 __all__ = ["NOBODY", "Take", "Takes", "new_ticket", "task_token"]
@@ -24,7 +24,7 @@ TAKES_MAX: Final = 16_384
 NOBODY: Final = 0
 """In the place of a task's number: it was taken while the object was private."""
 
-_tasks: Final[weakref.WeakKeyDictionary["asyncio.Task[Any]", int]] = weakref.WeakKeyDictionary()
+_tasks: Final[weakref.WeakKeyDictionary["asyncio.Task[Any]", Ticket]] = weakref.WeakKeyDictionary()
 
 
 def _running_task() -> "asyncio.Task[Any] | None":
@@ -42,7 +42,7 @@ def task_token() -> int:
     task = _running_task()
     if task is None:
         return thread_token()
-    return _tasks.get(task) or _tasks.setdefault(task, new_token())
+    return (_tasks.get(task) or _tasks.setdefault(task, Ticket(task))).token
 
 
 class Take(NamedTuple):

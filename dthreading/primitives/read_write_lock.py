@@ -18,7 +18,7 @@ from dthreading.primitives.holds import is_in_fork
 from dthreading.primitives.misplaced import not_taken
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.records import Record, outliving, record_of
-from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer
+from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
 
@@ -193,36 +193,21 @@ class ReadWriteLock(Proxy):
 
     def _levels(self) -> tuple[Level, ...]:
         """Of the calling thread."""
-        if not self._proxy_settled:
-            self._proxy_settle()
-        return self._proxy_holds.by_thread.get(runtime.thread_token(), ())
+        return self._levels_of(runtime.thread_token())
 
     def _acquire(self, writes: bool, seconds: float | None) -> bool:
         """Whatever was granted is among the thread's levels, also when this raises."""
-        levels, thread = self._levels(), runtime.thread_token()
-        if levels:
-            self._check_valid(levels[0])
-        refuse_upgrade(levels, writes)
-        for level in levels:
-            if level.writes == writes:
-                self._proxy_holds.note(thread, (*levels, level))
-                return True
-        waits, within = seconds != 0, levels[0].session if levels else 0
-        manner = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
-        answer: Answer | None = None
+        thread, answer = runtime.thread_token(), None
+        question = self._enter(thread, writes, waits=seconds != 0)
+        if question is None:
+            return True
         try:
-            answer = self._ask("acquire", (waits, thread, writes), manner, seconds or None, within=within)
-            return self._note(levels, writes, answer)
+            answer = self._ask("acquire", question.arguments, question.manner, seconds or None, within=question.within)
+            return self._note(thread, writes, answer)
         except BaseException:
             if answer is not None:
-                self._note(levels, writes, answer)
+                self._note(thread, writes, answer)
             raise
-
-    def _note(self, levels: tuple[Level, ...], writes: bool, answer: Answer) -> bool:
-        if answer.value is False:
-            return False
-        self._proxy_holds.note(runtime.thread_token(), (*levels, Level(writes, *answer)))
-        return True
 
     def _release(self, writes: bool) -> None:
         levels, thread = self._levels(), runtime.thread_token()
@@ -265,7 +250,38 @@ class ReadWriteLock(Proxy):
         return readers, writers
 
     def _fence(self, writes: bool) -> int | None:
-        levels = self._levels()
+        return self._fence_of(runtime.thread_token(), writes)
+
+    # --- the same for a thread and for a task, each known by its number
+
+    def _levels_of(self, thread: int) -> tuple[Level, ...]:
+        if not self._proxy_settled:
+            self._proxy_settle()
+        return self._proxy_holds.by_thread.get(thread, ())
+
+    def _enter(self, thread: int, writes: bool, *, waits: bool) -> Question | None:
+        """What to ask the group. None: it has that side already, and is one level deeper now."""
+        levels = self._levels_of(thread)
+        if levels:
+            self._check_valid(levels[0])
+        refuse_upgrade(levels, writes)
+        for level in levels:
+            if level.writes == writes:
+                self._proxy_holds.note(thread, (*levels, level))
+                return None
+        within = levels[0].session if levels else 0
+        manner = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
+        return Question(self._proxy_target, "acquire", (waits, thread, writes), manner, (), within)
+
+    def _note(self, thread: int, writes: bool, answer: Answer) -> bool:
+        """Whether that is a grant, which is on record then: once, however often this is called."""
+        levels, level = self._levels_of(thread), Level(writes, *answer)
+        if answer.value is not False and level not in levels:
+            self._proxy_holds.note(thread, (*levels, level))
+        return answer.value is not False
+
+    def _fence_of(self, thread: int, writes: bool) -> int | None:
+        levels = self._levels_of(thread)
         if not any(level.writes == writes for level in levels):
             return None
         self._check_valid(levels[0])
@@ -282,9 +298,13 @@ class ReadWriteLock(Proxy):
         try:
             return Proxy._ask(self, *arguments, **named)
         except TypeError as error:
-            if "no kind of object" not in str(error):
-                raise
-        raise TypeError(f"{self._proxy_target}: {_TOO_OLD}")
+            self._explain(error)
+            raise
+
+    def _explain(self, error: TypeError) -> None:
+        """Older replicas refuse it in words that do not say what to do."""
+        if "no kind of object" in str(error):
+            raise TypeError(f"{self._proxy_target}: {_TOO_OLD}") from None
 
     def __repr__(self) -> str:
         try:

@@ -24,7 +24,7 @@ async def cancelled(task):
 def test_all_else_is_asyncios_own(monkeypatch):
     """Also what a tool has put there since."""
     ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
-    assert ours == asyncio._OURS
+    assert ours == asyncio._OURS - {"ReadWriteLock"}
     assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)
     assert set(plain.__all__) <= set(dir(asyncio))
     assert asyncio.subprocess is plain.subprocess

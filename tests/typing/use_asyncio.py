@@ -27,6 +27,8 @@ async def main() -> None:
     jobs.task_done()
     await asyncio.create_subprocess_exec("true", stdout=asyncio.subprocess.PIPE)
     await awaited(named("count", Counter).add)("one")  # type: ignore[arg-type]
+    async with (prices := asyncio.ReadWriteLock(name="prices")).reader:
+        assert_type(prices.reader.fence, int | None)
     asyncio.RLock()  # type: ignore[attr-defined]
 
 

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ReadWriteLock for tasks: the very lock that threads have, whose sides belong to tasks."""
+
+import copy
+
+import pytest
+
+import dthreading
+from dthreading import asyncio
+from dthreading.connection.threads import stands
+from dthreading.errors import LockLost
+from dthreading.wire.messages import Where
+
+
+async def enter(side):
+    async with side:
+        return side.fence
+
+
+@pytest.mark.parametrize("name", ["prices", None])
+async def test_readers_meet_and_a_waiting_writer_keeps_later_ones_out(name):
+    lock = asyncio.ReadWriteLock(name=name)
+    async with lock.reader:
+        assert await asyncio.create_task(enter(copy.deepcopy(lock.reader))) > lock.reader.fence
+        writer, reader = asyncio.create_task(enter(lock.writer)), asyncio.create_task(enter(lock.reader))
+        await asyncio.sleep(0)
+        assert lock.reader.locked()
+        assert not lock.writer.locked()
+    assert await writer < await reader
+
+
+async def test_a_task_may_take_again_what_it_holds_and_no_more():
+    lock = asyncio.ReadWriteLock(name="prices")
+    async with lock.writer, lock.writer, lock.reader:
+        assert lock.reader.fence == lock.writer.fence
+        assert not dthreading.ReadWriteLock(name="prices").reader.acquire(blocking=False)
+    assert await asyncio.wait_for(lock.reader.acquire(), 60), "it is the task's that has called"
+    with pytest.raises(RuntimeError, match="release the reader first"):
+        await lock.writer.acquire()
+    await lock.reader.release()
+    with pytest.raises(RuntimeError, match="un-acquired"):
+        lock.reader.release()
+    assert dthreading.ReadWriteLock(name="prices").writer.acquire(blocking=False)
+
+
+@pytest.mark.parametrize("is_granted", [False, True])
+async def test_a_cancelled_writer_leaves_nothing_behind(granted, is_granted):
+    lock = asyncio.ReadWriteLock(name="prices")
+    await lock.reader.acquire()
+    writer = await granted(enter(lock.writer), lock.reader.release if is_granted else lambda: None)
+    writer.cancel()
+    assert await asyncio.create_task(enter(lock.reader))
+    assert writer.cancelled()
+    assert not lock.writer.locked()
+
+
+async def test_a_task_hears_that_its_hold_is_lost(group):
+    lock = asyncio.ReadWriteLock(name="prices")
+    with pytest.raises(LockLost):
+        async with lock.writer:
+            group.lose(group.own)
+    assert await enter(lock.writer)
+
+
+async def test_an_operator_hears_where_a_holding_task_stands():
+    lock, inside = asyncio.ReadWriteLock(name="prices"), asyncio.get_running_loop().create_future()
+
+    async def hold():
+        async with lock.reader:
+            inside.set_result(None)
+            await asyncio.Future()
+
+    holder = asyncio.create_task(hold())
+    await inside
+    (places,) = stands(Where(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
+    assert places[0].endswith(f"test_read_write_lock.py:{holder.get_coro().cr_frame.f_lineno}")
+    holder.cancel()
+
+
+def test_its_place_names_it():
+    names = {"asyncio": asyncio, "__name__": "market"}
+    exec("prices = asyncio.ReadWriteLock()", names)
+    assert names["prices"].name == "market.prices"
