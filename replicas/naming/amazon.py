@@ -87,6 +87,10 @@ def keep(amazon: Any, hosted: str, zone: Zone, view: View) -> int:
     texts = _values(there.get(text))
     if _is_outdated(view, domain, texts):
         return 0
+    # A group needs no such record, so somebody else's stays. Ours names a member that our other one does.
+    alias, members = f"_concoord._tcp.{domain}", _values(there.get((f"_dthreading._tcp.{domain}", "SRV")))
+    if any(name == alias and kind != "TXT" and not _values(one) & members for (name, kind), one in there.items()):
+        wanted.pop((alias, "SRV"), None)
     found = _ours(there, wanted, domain)
     if others := {value for value in texts if not GROUP.fullmatch(value) and not REPLICA.fullmatch(value)}:
         wanted[text] = _entry(*text, found[text]["TTL"], _values(wanted[text]) | others)
@@ -158,6 +162,7 @@ def _ours(there: dict[Key, Entry], wanted: dict[Key, Entry], domain: str) -> dic
         named = {f"replica-{member[1]}.{domain}" for value in texts if (member := REPLICA.fullmatch(value))}
         # A member with a full name of its own has none here.
         used = {value.split()[-1] for value in _values(there.get(service))} | {name for name, _ in wanted}
+        keys |= {key for key in wanted if key[1] == "SRV"}
         keys |= {service, *((name, kind) for name in (domain, *named & used) for kind in ("A", "AAAA"))}
     ours = {}
     names = {name for name, _ in wanted}

@@ -3,6 +3,7 @@
 
     locks.example.org.                    SOA, NS, A, AAAA, TXT
     _dthreading._tcp.locks.example.org.   SRV: where each member listens
+    _concoord._tcp.locks.example.org.     SRV: the same, where ConCoord's users look for it
     replica-3.locks.example.org.          A, AAAA: member 3, if it has no full name of its own
 
 A member that the group knows by a full name (`one.example.org`) is called by that: its certificate names it, and the
@@ -38,7 +39,7 @@ __all__ = ["TTL_S", "Zone", "zone_of"]
 TTL_S: Final = 30
 """How long others may remember an answer, and so how long a program that starts may be sent to members of before."""
 
-SERVICE: Final = ("_dthreading", "_tcp")
+SERVICES: Final = ("_dthreading", "_concoord")
 
 TEXT_BYTES_MAX: Final = 255
 """Of one string in a TXT record."""
@@ -89,8 +90,10 @@ def zone_of(
     first = next(iter(targets.values()), domain)
     add(domain, RdataType.SOA, [f"{first} {_below(domain, 'hostmaster')} {view.epoch} 3600 600 86400 {TTL_S}"])
     names[domain][RdataType.TXT] = _texts(domain, view)
-    names[_below(domain, SERVICE[1])] = {}
-    add(_below(domain, *SERVICE), RdataType.SRV, (f"0 0 {node.port} {target}" for node, target in targets.items()))
+    names[_below(domain, "_tcp")] = {}
+    places = [f"0 0 {node.port} {target}" for node, target in targets.items()]
+    for service in SERVICES:
+        add(_below(domain, service, "_tcp"), RdataType.SRV, places)
     return Zone(domain, names)
 
 

@@ -95,9 +95,10 @@ def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str)
     first, second = batches
     assert {change["Action"] for change in first} == {"CREATE"}
     names = {change["ResourceRecordSet"]["Name"] for change in second}
-    service = "_dthreading._tcp.locks.example.org."
-    assert names == {"locks.example.org.", service, "replica-1.locks.example.org.", "replica-4.locks.example.org."}
-    assert records(client, hosted)[service, "SRV"] == {f"0 0 7450 replica-{id}.locks.example.org." for id in (2, 3, 4)}
+    services = ("_dthreading._tcp.locks.example.org.", "_concoord._tcp.locks.example.org.")
+    assert names == {"locks.example.org.", *services, "replica-1.locks.example.org.", "replica-4.locks.example.org."}
+    places = {f"0 0 7450 replica-{id}.locks.example.org." for id in (2, 3, 4)}
+    assert [records(client, hosted)[service, "SRV"] for service in services] == [places, places]
 
 
 def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
@@ -143,6 +144,8 @@ def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
         ("", "SRV", "0 0 1 other.example.org."),
         ("", "MX", "10 mail.example.org."),
         ("_dthreading._tcp.", "TXT", '"ours"'),
+        ("_concoord._tcp.", "SRV", "0 0 14000 other.example.org."),
+        ("_concoord._tcp.", "CNAME", "other.example.org."),
         ("replica-1.", "TXT", '"rack 4"'),
         ("replica-9.", "A", "198.51.100.1"),
         (r"caf\303\251.", "A", "198.51.100.1"),

@@ -105,6 +105,11 @@ def test_each_kind_of_record(name: str, kind: str, records: set[str]) -> None:
     assert texts(answer) == records
 
 
+def test_concoords_users_find_the_same_members() -> None:
+    ours, theirs = (texts(ask(responder(), name, "SRV")) for name in (SERVICE, "_concoord._tcp.locks.example.org"))
+    assert theirs == ours
+
+
 def test_addresses_come_with_the_names_that_only_this_zone_knows() -> None:
     """Or a client would have to ask three times more."""
     answer = ask(responder(), SERVICE, "SRV")
