@@ -6,9 +6,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.concoord.desk import Desk
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -21,3 +24,9 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     install = [sys.executable, "-m", "pip", "install", *offline, "--target", site, ROOT / "compat" / "concoord"]
     subprocess.run(install, check=True, capture_output=True)
     return {"PYTHONPATH": str(site), "PATH": f"{site / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+
+
+@pytest.fixture
+def desk(tmp_path: Path, installed: dict[str, str]) -> Iterator[Desk]:
+    with Desk(tmp_path, installed) as made:
+        yield made

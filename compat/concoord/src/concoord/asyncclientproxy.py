@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The proxy for server-side batching: each call leaves at once, and the group logs together what arrives together."""
+
+import atexit
+import copy
+import threading
+from concurrent.futures import Future, wait
+from typing import Any, Final
+
+from concoord import clientproxy, connection
+from concoord.rendezvous import Call
+
+UNANSWERED_MAX: Final = 1000
+"""Of one proxy. The next call waits for an answer, so a fast loop cannot use up the lanes of its session."""
+
+_unanswered: set[Future[Any]] = set()
+atexit.register(lambda: wait(_unanswered.copy()))
+
+
+class ClientProxy(clientproxy.ClientProxy):
+    """Calls happen in their order, and before the program ends."""
+
+    def __init__(self, bootstrap: str, timeout: float = 60, debug: bool = False, token: str | None = None) -> None:
+        super().__init__(bootstrap, timeout, debug, token)
+        self._room = threading.Semaphore(UNANSWERED_MAX)
+
+    def invoke_command_async(self, name: str, /, *arguments: Any, **named: Any) -> Future[Any]:
+        """Begins a call of the object's method of that name."""
+        call = copy.deepcopy(clientproxy.call_of(name, arguments, named))  # the caller goes on, and may change them
+        self._room.acquire()
+        future = self._submit(call)
+        _unanswered.add(future)
+        future.add_done_callback(self._answered)
+        return future
+
+    def wait_until_command_done(self, future: Future[Any]) -> Any:
+        return future.result()
+
+    def _submit(self, call: Call) -> Future[Any]:
+        return connection.group(self._servers).submit("call", self._token, call)
+
+    def _answered(self, future: Future[Any]) -> None:
+        _unanswered.discard(future)
+        self._room.release()

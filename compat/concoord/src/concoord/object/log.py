@@ -1,0 +1,21 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Entries in their order, which are read as one text."""
+
+from typing import Any
+
+
+class Log:
+    def __init__(self) -> None:
+        self.entries: list[Any] = []
+
+    def write(self, entry: Any) -> None:
+        """Takes the place of all entries."""
+        self.entries = [entry]
+
+    def append(self, entry: Any) -> None:
+        self.entries.append(entry)
+
+    def read(self) -> str:
+        return " ".join(map(str, self.entries))
+
+    __str__ = read

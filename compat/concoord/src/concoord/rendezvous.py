@@ -1,0 +1,148 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The replicated state: the user's object, the calls that wait at it, and what each client holds.
+
+A call that has to wait names its gate. dthreading keeps the line, and lets the oldest go on whose gate admits him;
+only then does he take anything. So a lock is never granted to somebody who is gone.
+"""
+
+import copy
+import inspect
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeAlias
+
+from concoord.classes import COMMAND, methods_of
+from concoord.exception import BlockingReturn, UnblockingReturn
+
+Call: TypeAlias = tuple[int, str, tuple[Any, ...], dict[str, Any]]
+"""The thread that calls, the name of the method, and its arguments by position and by name."""
+
+
+class Gate(Protocol):
+    """Where a call waits."""
+
+    def admits(self, command: "Command") -> bool:
+        """Whether it may go on now."""
+
+    def admit(self, command: "Command") -> Any:
+        """It goes on, with this answer."""
+
+
+class Held(Protocol):
+    """A lock or a semaphore."""
+
+    def revoke(self, session: str) -> None:
+        """Takes back a hold of a process that has ended."""
+
+
+@dataclass(eq=False)
+class Command:
+    """One call, as a method gets it in `_concoord_command`."""
+
+    session: str
+    """The process that calls."""
+    client: str
+    """Its thread."""
+    holds: list[Held]
+    """Of its process: one entry for each lock and each permit."""
+    gate: Gate | None = None
+    is_abandoned: bool = False
+
+    def go_through(self, gate: Gate) -> Any:
+        """Its answer at once, if the gate admits it; else the method ends here, and its caller waits."""
+        if gate.admits(self):
+            return gate.admit(self)
+        self.gate = gate
+        raise BlockingReturn
+
+    def answer(self, value: Any) -> None:
+        """Ends its wait."""
+        self.gate = _Answer(value)
+
+
+@dataclass
+class _Answer:
+    value: Any
+
+    def admits(self, _: Command, /) -> bool:
+        return True
+
+    def admit(self, _: Command, /) -> Any:
+        return self.value
+
+
+class Rendezvous:
+    """See above."""
+
+    def __init__(self, cls: type) -> None:
+        self._object = cls()
+        self._waiting: dict[int, Command] = {}
+        self._tickets = 0
+        self._holds: dict[str, list[Held]] = {}
+
+    def call(self, session: str, call: Call) -> tuple[int, Any]:
+        """Runs a method: 0 and its result, or the ticket with which its caller waits."""
+        thread, name, arguments, named = call
+        cls: type = type(self._object)
+        if name in {"__init__", "__concoordinit__"}:
+            self._object, self._holds = cls(*arguments, **named), {}
+            self._abandon([*self._waiting])
+            return 0, None
+        method = methods_of(cls).get(name)
+        if method is None:
+            raise AttributeError(f"these replicas keep a {cls.__name__}, which has no method {name!r} for clients")
+        command = Command(session, f"{session}/{thread}", self._holds.setdefault(session, []))
+        signature = inspect.signature(method)
+        arguments = (self._object, *arguments)
+        if COMMAND in signature.parameters:
+            place = [*signature.parameters].index(COMMAND)
+            if place < len(arguments) and signature.parameters[COMMAND].kind is not inspect.Parameter.KEYWORD_ONLY:
+                arguments = (*arguments[:place], command, *arguments[place:])
+            else:
+                named = {**named, COMMAND: command}
+        try:
+            return 0, method(*arguments, **named)
+        except UnblockingReturn as unblocking:
+            for waiter, answer in unblocking.unblocked.items():
+                waiter.answer(answer)
+            return 0, unblocking.returnvalue
+        except BlockingReturn:
+            self._tickets += 1
+            self._waiting[self._tickets] = command
+            return self._tickets, None
+
+    def batch(self, session: str, calls: list[Call]) -> list[Any]:
+        """The results of all of them. Raises if one fails or has to wait, and then none has happened."""
+        results = []
+        for call in calls:
+            ticket, result = self.call(session, call)
+            if ticket:
+                raise BlockingReturn
+            results.append(copy.deepcopy(result))  # the next call may change it
+        return results
+
+    def is_due(self, ticket: int) -> bool:
+        """Whether that wait is over."""
+        command = self._waiting.get(ticket)
+        return command is None or (command.gate is not None and command.gate.admits(command))
+
+    def resume(self, ticket: int) -> Any:
+        """The answer of a call that is due."""
+        command = self._waiting.pop(ticket, None)
+        if command is None:
+            raise RuntimeError("__concoordinit__() has made the object anew while this call waited")
+        assert command.gate is not None
+        return command.gate.admit(command)
+
+    def interrupted(self, session: str, thread: int) -> None:
+        """That thread waits no more."""
+        self._abandon([ticket for ticket, one in self._waiting.items() if one.client == f"{session}/{thread}"])
+
+    def left(self, session: str) -> None:
+        """That process has ended."""
+        self._abandon([ticket for ticket, one in self._waiting.items() if one.session == session])
+        for held in [*self._holds.pop(session, ())]:
+            held.revoke(session)
+
+    def _abandon(self, tickets: list[int]) -> None:
+        for ticket in tickets:
+            self._waiting.pop(ticket).is_abandoned = True
