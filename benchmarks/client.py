@@ -64,6 +64,17 @@ class Pairs:
         return {"done": len(marks) - (not self._times), "times": took}
 
 
+class Bystander:
+    """Knows a lock, and never takes it."""
+
+    def __init__(self, name: str, **_: Any) -> None:
+        self._lock = dthreading.Lock(name=name)
+        self._lock.locked()
+
+    def run(self, _warm_until: float, _until: float) -> dict[str, Any]:
+        return {"done": 0}
+
+
 class Shared:
     """All on one lock. Counts true hand-offs, and dies when somebody else is inside."""
 
@@ -172,7 +183,9 @@ class Consumer:
         return {"done": done}
 
 
-ROLES: dict[str, Any] = {each.__name__: each for each in (Pairs, Shared, PingPong, Meeting, Producer, Consumer)}
+ROLES: dict[str, Any] = {
+    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer)
+}
 
 
 class Threads:

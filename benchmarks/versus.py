@@ -32,6 +32,12 @@ def pair(fleet: Fleet, clients: int) -> Tasks:
     return spread(clients, "Pairs", lambda number: {"name": f"{name} {number}", "times": True})
 
 
+def known_pair(fleet: Fleet, _clients: int) -> Tasks:
+    """Of a lock that another process knows, so that each goes to the group."""
+    name = fleet.name("known")
+    return [[("Pairs", {"name": name, "times": True})], [("Bystander", {"name": name})]]
+
+
 def tasks(fleet: Fleet, each: int) -> Tasks:
     name = fleet.name("tasks")
     consumer = ("Consumer", {"name": name, "reports": True})
@@ -40,6 +46,8 @@ def tasks(fleet: Fleet, each: int) -> Tasks:
 
 CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
     "pair": (pair, 1),
+    "known-pair": (known_pair, 1),
+    "turns-2": (rates.ping_pong, 2),
     "pairs-16": (pair, 16),
     "pairs-64": (pair, 64),
     "hand-offs-8": (rates.shared, 8),
@@ -49,16 +57,29 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
 }
 """By name, with the number of clients."""
 
-DEMANDED_OF: Final = revisions.FIRST
-DEMANDS: Final[dict[tuple[str, str], dict[str, float]]] = {
-    ("pair", "p50 us"): {"at_most": 0.85},
-    ("pair", "replicas' CPU us"): {"at_most": 0.7},
-    ("pairs-16", "a second"): {"at_least": 0.95},
-    ("pairs-64", "a second"): {"at_least": 0.95},
-    ("tasks-1x1", "a second"): {"at_least": 1.7},
-    ("tasks-4x4", "a second"): {"at_least": 1.7},
+DURABLE, ONE = "Durable", "Durable, a group of one"
+GROUPS: Final = {"Memory": (3, True), DURABLE: (3, False), ONE: (1, False)}
+"""(replicas, whether in memory). In a group of one, only what has a demand there is measured."""
+
+DEMANDS: Final[dict[str, dict[tuple[str, str, str], dict[str, float]]]] = {
+    revisions.FIRST: {
+        (DURABLE, "pair", "p50 us"): {"at_most": 0.85},
+        (DURABLE, "pair", "replicas' CPU us"): {"at_most": 0.7},
+        (DURABLE, "pairs-16", "a second"): {"at_least": 0.95},
+        (DURABLE, "pairs-64", "a second"): {"at_least": 0.95},
+        (DURABLE, "tasks-1x1", "a second"): {"at_least": 1.7},
+        (DURABLE, "tasks-4x4", "a second"): {"at_least": 1.7},
+    },
+    revisions.PREVIOUS: {
+        (ONE, "known-pair", "p50 us"): {"at_most": 0.75},
+        (DURABLE, "known-pair", "p50 us"): {"at_most": 0.7},
+        (DURABLE, "turns-2", "a second"): {"at_least": 1.18},
+        (DURABLE, "hand-offs-8", "a second"): {"at_least": 1.18},
+        (DURABLE, "pairs-16", "a second"): {"at_least": 1.3},
+        (DURABLE, "pairs-64", "a second"): {"at_least": 1.3},
+    },
 }
-"""What the ratio to that revision is to be where replicas have disks: a lone command costs less, and many no more."""
+"""By release, what the ratio to it is to be."""
 
 
 def run(revision: str, names: list[str], options: Options) -> int:
@@ -74,9 +95,9 @@ def run(revision: str, names: list[str], options: Options) -> int:
 
 
 @contextlib.contextmanager
-def _group(tree: Path, *, memory: bool) -> Iterator[Fleet]:
+def _group(tree: Path, size: int, memory: bool) -> Iterator[Fleet]:
     """A group of the code in `tree`, and its clients."""
-    cluster = Cluster(3, memory=memory)
+    cluster = Cluster(size, memory=memory)
     cluster.terms.environment |= revisions.environment(tree)
     with cluster, Fleet(cluster, _leader(cluster, tree)) as fleet:
         yield fleet
@@ -113,35 +134,23 @@ def compare(revision: str, tree: Path, names: list[str], options: Options) -> Se
         " A ratio is this tree's to the other's, the median over the rounds, with the least and the greatest. Unpinned."
         f" Load {os.getloadavg()[0]:.1f}."
     )
-    for mode in ("durable",) if options.quick else ("memory", "durable"):
+    demands = next((demands for release, demands in DEMANDS.items() if release.startswith(commit)), {})
+    for group in (DURABLE, ONE) if options.quick else GROUPS:
+        wanted = [what for what in names if group != ONE or any(key[:2] == (ONE, what) for key in demands)]
+        if not wanted:
+            continue
         rows = []
         with contextlib.ExitStack() as stack:
-            sides = [stack.enter_context(_group(each, memory=mode == "memory")) for each in (tree, ROOT)]
-            for what in names:
+            sides = [stack.enter_context(_group(each, *GROUPS[group])) for each in (tree, ROOT)]
+            for what in wanted:
                 tasks, count = CELLS[what]
-                found = _turns(sides, tasks, count, rounds, seconds)
-                compared = _rows(what, found)
-                rows += compared
-                if mode == "durable" and DEMANDED_OF.startswith(commit):
-                    _hold_to_demands(section, compared)
-        heads = ["", "figure", revision, "now", "ratio", "least", "greatest"]
-        section.tables.append(Table(heads, rows, mode.capitalize()))
+                rows += _rows(what, _turns(sides, tasks, count, rounds, seconds))
+        for cell, figure, base, now, ratio, *_ in rows:
+            if demand := demands.get((group, str(cell), str(figure))):
+                title, measured = f"{group.lower()}, {cell}: {figure}", f"{now:.4g} against {base:.4g}"
+                section.goal(title, float(str(ratio)), "x", measured=measured, floor=f"those of {commit}", **demand)
+        section.tables.append(Table(["", "figure", revision, "now", "ratio", "least", "greatest"], rows, group))
     return section
-
-
-def _hold_to_demands(section: Section, rows: list[list[object]]) -> None:
-    for what, figure, base, now, ratio, *_ in rows:
-        demand = DEMANDS.get((str(what), str(figure)))
-        if demand is not None:
-            measured = f"{now:.4g} against {base:.4g}"
-            section.goal(
-                f"{what}: {figure}",
-                float(str(ratio)),
-                "x",
-                measured=measured,
-                floor=f"those of {DEMANDED_OF[:7]}",
-                **demand,
-            )
 
 
 def _turns(

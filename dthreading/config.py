@@ -99,7 +99,7 @@ SETTINGS: Final = (
     ),
     Setting(
         "on_lost", "", 'a callable, "interrupt" or "exit"', "only the logger `dthreading` tells",
-        "What to do once this process's session is lost, and all that it held with it.",
+        "What to do once this process's session is lost, or a release is refused after it has returned.",
     ),
     Setting(
         "", NAMING_VARIABLE, "auto, warn or strict", "warn with servers, auto without",

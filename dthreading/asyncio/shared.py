@@ -330,7 +330,7 @@ class Semaphore(Entered):
         task = task_token()
         permit = self._takes.give_back(task)
         if permit is not None:
-            return self._change("release", 1, permit.session)
+            return loops.say(self._question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
         if task == self._takes.unwinding:
             return self._change("release", 1, PARENTS)  # refused, unless things are counted
         if self._target.kind == "Semaphore":

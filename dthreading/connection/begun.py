@@ -11,11 +11,12 @@ from __future__ import annotations
 import _thread
 import sys
 from collections import deque
-from itertools import count, islice, repeat
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import DThreadingError, GroupUnreachable, OutcomeUnknown
 from dthreading.session import Answer, Deadline, Manner, OnLost, PendingCall, Question, Target
+from dthreading.session.calls import turns
 from dthreading.wire.messages import Status
 
 if TYPE_CHECKING:
@@ -41,7 +42,6 @@ BURST_MAX: Final = 3
 """So many of a burst are written by their caller. The service thread writes the others, many in one piece; it does so
 also when the loop is blocked in the next line."""
 
-_turns: Final = count(1)
 _OK: Final = int(Status.OK)
 
 
@@ -89,7 +89,7 @@ class Begun:
         wake = _thread.allocate_lock()
         wake.acquire()
         call = PendingCall(target, operation, arguments, manner, others, tell=True, wake=wake)
-        call.turn = next(_turns)
+        call.turn = next(turns)
         try:
             self._begin(call)
             return call  # here, or an interrupt that comes now would leave it to nobody
@@ -256,7 +256,7 @@ class Begun:
             raise GroupUnreachable(CLOSED)
         call = PendingCall(*question[:5], wake=wake)
         call.within = question.within
-        call.turn = next(_turns)
+        call.turn = next(turns)
         now = self._clock()
         if not call.manner.parks:
             call.due = now + self.settings.lease if former is None else former.due

@@ -203,7 +203,10 @@ class Client(Begun):
     def close(self) -> None:
         """Ends the session, gives back all that it held, and stops. What still waits raises GroupUnreachable."""
         self.closed = True
-        self._service.stop()
+        try:
+            self._service.confirm()
+        finally:
+            self._service.stop()
         if self._inner is not None:
             self._inner.close()
 
@@ -369,6 +372,7 @@ class Client(Begun):
 
     def say_goodbye(self) -> None:
         """From here on the end of the process is the end of the session: at once, not one lease later."""
+        self._service.confirm()
         self._service.say_goodbye(EXIT_S)
 
     def after_fork(self) -> None:

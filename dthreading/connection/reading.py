@@ -20,7 +20,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.system import poll as new_poll
-from dthreading.connection.telling import logger
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_undisturbed
 from dthreading.wire.messages import Message, Reply
@@ -205,13 +204,13 @@ def give_up(call: PendingCall) -> bool:
 # --- the service thread ---------------------------------------------------------------------------------------------
 
 
-def tell(news: list[PendingCall]) -> None:
-    """Wakes those who wait for what the session has heard."""
+def tell(news: list[PendingCall], refused: Callable[[PendingCall], None]) -> None:
+    """Wakes those who wait for what the session has heard; `refused` hears of calls that nobody waits for."""
     calls = news.copy()
     news.clear()
     for call in calls:
         if call.unwaited:
-            logger.error("%s of %r was refused, and nobody waits for it: %s", call.operation, call.target, call.error)
+            refused(call)
         elif call.wake.locked():
             call.wake.release()
 

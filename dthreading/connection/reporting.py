@@ -16,7 +16,7 @@ from dthreading.config import Lost
 from dthreading.connection import telling
 from dthreading.connection.long_waits import LONG_S
 from dthreading.connection.telling import logger
-from dthreading.session import ClientSession, State
+from dthreading.session import ClientSession, PendingCall, State
 from dthreading.wire.loading import loading
 from dthreading.wire.messages import Lifetime
 
@@ -90,6 +90,15 @@ class Reporter:
                 )  # fmt: skip
             finally:
                 self._tell_lost(Lost(session.id, session.why_over))
+
+    def refused(self, call: PendingCall) -> None:
+        """Nobody waits for it. If it was answered early, its caller had lost what he gave back, and does not know."""
+        what = f"{call.operation} of {call.target!r} was refused"
+        try:
+            logger.error("%s, and nobody waits for it: %s", what, call.error)
+        finally:
+            if call.is_copy and call.session is not None:
+                self._tell_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _is_at_stake(self, session: ClientSession) -> bool:
         """Whether its end takes anything away, or somebody has asked to hear of it. Private objects end with it, and

@@ -49,6 +49,9 @@ STOP_S: Final = 2.0
 DOUBT_S: Final = 0.005
 """How often a caller looks whether the group has said what became of a session that has stood still."""
 
+CONFIRM_S: Final = 0.001
+"""How often a process that ends looks whether its last releases are in the log."""
+
 WATCHED_DOUBT_S: Final = 0.2
 """The most that `on_lost` is put off for that word: whoever sets it wants the work to stop when the lock is gone."""
 
@@ -167,7 +170,7 @@ class Service(Served):
 
     def stumbled(self, error: BaseException) -> None:
         self._stumbles.one(error, self.session)
-        reading.tell(self._news)
+        reading.tell(self._news, self._reporter.refused)
 
     def turn(self, most_s: float = NEVER) -> None:
         self.turning = True
@@ -231,7 +234,7 @@ class Service(Served):
                 if self._news and link is not None and session is not None and self.threaded:
                     self._keeper.answered(link, session, now)
                     answers = answers and link.role.ours
-            reading.tell(self._news)
+            reading.tell(self._news, self._reporter.refused)
             now = self._clock()
             answers = answers and now < due and not self._requests
         self._pass_on(session)
@@ -251,7 +254,7 @@ class Service(Served):
     def _pass_on(self, session: ClientSession | None) -> None:
         """What the session has to say goes to the socket, what it has heard to those who wait for it."""
         self.dialer.flush(self._clock)
-        reading.tell(self._news)
+        reading.tell(self._news, self._reporter.refused)
         if self._opened and session is not None and session.id:
             while self._opened:
                 self._opened.popleft().release()
@@ -314,6 +317,17 @@ class Service(Served):
         return call.session if call.session is not None else self.session
 
     # --- the end ---
+
+    def confirm(self) -> None:
+        """Waits until what was answered early is in the log, for a lease at most: nobody else would say it again."""
+        session = self.session
+        calls = [] if session is None or self.closing else session.unconfirmed
+        if not calls or not self.threaded or self.is_served_here():
+            return
+        self._ask(self._keeper.crowd, self._clock())  # so that it reads now
+        until = self._clock() + self._settings.lease
+        while not all(call.settled for call in calls) and self._clock() < until:
+            self._nap(CONFIRM_S)
 
     def stop(self) -> None:
         """Closes the session and ends the thread; waits for that, but not for a group that does not answer."""

@@ -21,6 +21,7 @@ from dthreading.session.calls import (
     CHANGE,
     END_ACTION,
     READ,
+    RELEASE_PERMITS,
     TRY_ACQUIRE,
     WAIT_BARRIER,
     WAIT_EVENT,
@@ -110,7 +111,7 @@ class Semaphore(Taking, Entered):
                 if not taken_in and self._proxy_taken.unwound:
                     self._release_parents(count)
                 else:
-                    self._ask("release", (count, taken_in) if taken_in else (count,), CHANGE)
+                    self._ask("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
                 parts.popleft()
 
     def _release_parents(self, n: int) -> None:

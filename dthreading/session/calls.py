@@ -4,16 +4,20 @@
 The table of manners says for each operation how it behaves, and in which row of `endings` it stands.
 """
 
+from itertools import count
 from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Question", "Target"]
+__all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Question", "Target", "turns"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
 _PARKED: Final = int(Status.PARKED)
+
+turns: Final = count(1)
+"""For `PendingCall.turn`."""
 
 
 class Manner(NamedTuple):
@@ -36,6 +40,8 @@ class Manner(NamedTuple):
     given it if this process ends before its next call."""
     silent: bool = False
     """It has nothing to answer, so a finalizer that the collector runs in our own thread does not wait for it."""
+    early: bool = False
+    """The leader may answer it before it is chosen. Its caller goes on, and the session keeps it until then."""
     expired: str = ""
     """The error of a timed call that was never sent, or is not asked again as its time is up; "" answers False."""
 
@@ -45,7 +51,7 @@ TRY_ACQUIRE: Final = Manner(parks=False, hands_out=True, on_lost=TAKES)
 REENTER: Final = Manner(parks=True, hands_out=True, patience=True, on_lost=USES)
 """acquire of an RLock by the thread that holds it."""
 TRY_REENTER: Final = Manner(parks=False, hands_out=True, on_lost=USES)
-RELEASE: Final = Manner(parks=False, on_lost=USES)
+RELEASE: Final = Manner(parks=False, on_lost=USES, early=True)
 """release, release_save, notify."""
 RESTORE: Final = Manner(parks=True, hands_out=True, on_lost=USES)
 """acquire_restore."""
@@ -58,7 +64,8 @@ PUT_NOWAIT: Final = Manner(parks=False, on_lost=CHANGES)
 PUT_SIMPLE: Final = Manner(parks=False, on_lost=CHANGES, silent=True)
 """Into a queue that is never full."""
 CHANGE: Final = Manner(parks=False, on_lost=CHANGES, silent=True)
-"""Semaphore.release, Event.set and clear, task_done, shutdown, set_maxsize."""
+"""Event.set and clear, task_done, shutdown, set_maxsize."""
+RELEASE_PERMITS: Final = CHANGE._replace(early=True)
 END_ACTION: Final = Manner(parks=False, on_lost=ACTS, silent=True)
 GET: Final = Manner(parks=True, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True, expired="empty")
 GET_NOWAIT: Final = Manner(parks=False, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True)
@@ -161,7 +168,10 @@ class PendingCall:
     unwaited = False
     """Nobody waits for its end: whoever settles it gives its lane back."""
     turn = 0
-    """Its caller does not wait yet, and may have begun others since: they come in the order of these numbers."""
+    """Its caller may go on to others before it is chosen: they come in the order of these numbers."""
+    unconfirmed: "PendingCall | None" = None
+    """It was answered early. This copy of it has its lane until the log has answered, too."""
+    is_copy = False
     due = 0.0
     """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
     withdrawn = False
@@ -213,6 +223,14 @@ class PendingCall:
         elif self.parked_at is None:
             self.parked_at = now
 
+    def copy(self) -> "PendingCall":
+        """The same call on the same lane, for which nobody waits."""
+        copy = PendingCall(self.target, self.operation, self.arguments, self.manner, self.others)
+        copy.session, copy.lane, copy.number = self.session, self.lane, self.number
+        copy.frame, copy.turn = self.frame, self.turn
+        copy.sent = copy.unwaited = copy.is_copy = True
+        return copy
+
     def undone_by(self, reply: Reply) -> bool:
         """Whether `reply` says that the undo of this call is done, and is not the grant, which was on its way."""
         if reply.number != self.number or reply.status == Status.PARKED:
@@ -241,4 +259,8 @@ class Lane:
     def pending(self) -> PendingCall | None:
         """The call that waits for an answer here."""
         call = self.call
-        return None if call is None or call.settled else call
+        if call is not None and call.settled:
+            call = call.unconfirmed
+            if call is not None and call.settled:
+                return None
+        return call

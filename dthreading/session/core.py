@@ -3,6 +3,7 @@
 a reconnect, and knows by the clock it is handed when its lease is in danger (JEOPARDY) and when it is over (LOST).
 
 A call travels on a *lane*, borrowed for it alone; (session, lane, number) names it for ever, so it may be sent again.
+One that the leader has answered early keeps its lane, and is sent again in its turn, until the log has answered too.
 
 Many threads use one session and share no lock, because a call may be made inside any other call of the same thread (a
 signal handler, `__del__`), where a lock of ours would be held for ever. So the methods are of two sorts:
@@ -19,10 +20,11 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
+from typing import Final
 
 from dthreading.errors import from_wire
 from dthreading.session import words
-from dthreading.session.calls import Lane, PendingCall, Target
+from dthreading.session.calls import Lane, PendingCall, Target, turns
 from dthreading.session.endings import TAKES
 from dthreading.session.lanes import Lanes
 from dthreading.session.lease import Lease, State
@@ -35,6 +37,9 @@ from dthreading.wire.framing import frame
 from dthreading.wire.nonces import is_marked
 
 __all__ = ["ClientSession"]
+
+_OK: Final = int(wire.Status.OK)
+_PARKED: Final = int(wire.Status.PARKED)
 
 
 class ClientSession:
@@ -101,10 +106,13 @@ class ClientSession:
             if any(other not in self.handles for other in call.others):
                 return False
             arguments = tuple([self.handles[value] if type(value) is Target else value for value in arguments])
+        early = call.manner.early and not call.unwaited
+        if (early or call.unwaited) and not call.turn:
+            call.turn = next(turns)
         lane = self._lanes.borrow()
         number = lane.number + 1
         try:
-            fields = (CALL_TAG, self.id, lane.index, number, handle, call.operation, arguments, call.tell)
+            fields = (CALL_TAG, self.id, lane.index, number, handle, call.operation, arguments, call.tell or early)
             call.frame = word(fields, sure=True)
         except BaseException:  # Ctrl-C, too: nobody else knows of this lane yet
             self._lanes.free.append(lane)
@@ -139,11 +147,21 @@ class ClientSession:
             return False
         if not self.runs(now) or not is_sound(reply):
             return False
-        call.heard(reply, now)
+        self._hear(call, reply, now)
         return True
+
+    def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
+        if reply.status != _PARKED or reply.value is None or not call.manner.early or call.unwaited:
+            call.heard(reply, now)
+            return
+        copy = call.copy()
+        self._lanes.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
+        call.heard(wire.Reply(reply.lane, reply.number, _OK, reply.value[0]), now)
 
     def finish(self, call: PendingCall) -> None:
         """The caller has read the answer. The lane is free for the next call, and that is the last thing done here."""
+        if call.unconfirmed is not None:
+            return
         lane = call.lane
         assert lane is not None
         if (call.manner.carries_item or lane.unacknowledged) and not call.lost:
@@ -164,6 +182,11 @@ class ClientSession:
         """Takes `finish` back, for a caller that was interrupted before it could return the answer, and abandons it."""
         if call.finished and call.lane is not None and self._lanes.take_back(call.lane):
             call.finished = False
+
+    @property
+    def unconfirmed(self) -> list[PendingCall]:
+        """Calls that were answered early, and are not known to be in the log."""
+        return [call for call in list(self._lanes.unwaited) if call.is_copy]
 
     def holds(self, now: float) -> bool:
         """Whether what this session was granted is still its own, by our own clock. False is final."""
@@ -218,6 +241,9 @@ class ClientSession:
         lane is lent to nobody: a new call there would acknowledge a grant.
         """
         call.abandoned = True
+        if call.unconfirmed is not None:
+            call.settled = True  # it happens all the same
+            return
         # Once: a caller that an interrupt strikes while it goes abandons its call again.
         lane, call.lane = call.lane, None
         if lane is None:
@@ -366,7 +392,7 @@ class ClientSession:
         """The group knows us on this connection: all that may have been lost with the former one is said again."""
         if (outbox := self._outbox) is None:
             return
-        self._lanes.repeated = self.in_flight() > 0
+        self._lanes.repeated = self._lanes.is_waiting()
         for target, handle in self._unproved.items():
             outbox.append(attach(self.id, handle, target))
         # Before anybody else finds the way out: who said that goes on already, and may say what builds on it.
@@ -400,7 +426,7 @@ class ClientSession:
             if self.handles.get(call.target) == words.unattached(reply):
                 del self.handles[call.target]  # there may be room when it is called again
         heard_before = call.parked_at is not None
-        call.heard(reply, now)
+        self._hear(call, reply, now)
         if call.settled:
             self._settle(call)
         elif call.tell and not heard_before:

@@ -8,7 +8,6 @@ is one operation of a container that is atomic in C, and an exception (Ctrl-C) m
 from __future__ import annotations
 
 import itertools
-import operator
 from collections import deque
 
 from dthreading.errors import LimitExceeded
@@ -80,13 +79,15 @@ class Lanes:
         return tuple([(lane.index, lane.unacknowledged) for lane in self.all() if lane.unacknowledged])
 
     def in_flight(self) -> int:
-        """How many answers are on their way to somebody, the one that an undo is done among them."""
+        """How many answers are on their way to somebody, the one that an undo is done among them. That an early answer
+        holds is nothing to hurry for: it comes with the next.
+        """
         if len(self._all) == len(self.free):
             return 0
-        return sum([lane.undo is not None or lane.pending is not None for lane in self.all()])
+        return sum([lane.undo is not None or bool((call := lane.pending) and not call.is_copy) for lane in self.all()])
 
     def is_waiting(self) -> bool:
-        """Whether any is: with a thousand workers that wait, the first of them says so."""
+        """Whether any answer is to come: with a thousand workers that wait, the first of them says so."""
         return any(lane.undo is not None or lane.pending is not None for lane in self.all())
 
     def lent(self) -> int:
@@ -99,9 +100,8 @@ class Lanes:
 
     def left(self) -> list[Lane]:
         """Whose caller waits no more, or not yet, and may have asked for something else on another lane since: what was
-        undone first, then what was said and not waited for, and then in turn what was begun.
+        undone first, and then the others in turn.
         """
-        left = [lane for lane in self.all() if lane.undo is not None or ((call := lane.pending) and call.unwaited)]
-        left.sort(key=lambda lane: lane.undo is None)
-        begun = [(call.turn, lane) for lane in self.all() if (call := lane.pending) and call.turn]
-        return left + [lane for _, lane in sorted(begun, key=operator.itemgetter(0)) if lane not in left]
+        undone = [lane for lane in self.all() if lane.undo is not None]
+        turns = {lane: call.turn for lane in self.all() if (call := lane.pending) and call.turn}
+        return undone + sorted(turns, key=turns.__getitem__)

@@ -33,10 +33,9 @@ _TTL_MS_MAX: Final = 1 << 53
 """More than any group grants, and few enough to be counted in a float."""
 
 _OK: Final = int(wire.Status.OK)
+_PARKED: Final = int(wire.Status.PARKED)
 _UNQUESTIONED_BYTES: Final = min(COMMAND_BYTES_MAX, ELEMENTS_MAX)
 """What is no longer than this breaks neither limit."""
-
-_STATUSES: Final = frozenset(wire.Status)
 
 
 def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
@@ -117,10 +116,12 @@ def unattached(reply: wire.Reply) -> int:
 
 
 def is_sound(reply: wire.Reply) -> bool:
-    """False: it has no known status, or is an error that is not what `errors.from_wire` takes."""
+    """False: it has no known status, or a value that does not fit that status."""
     status = reply.status
     if status == _OK:
         return True
     value = reply.value
+    if status == _PARKED:
+        return value is None or (type(value) is tuple and len(value) == 1)
     is_error = isinstance(value, tuple) and tuple(map(type, value)) == (str, str, tuple)
-    return status in _STATUSES and (status != wire.Status.ERROR or is_error)
+    return status == wire.Status.ERROR and is_error

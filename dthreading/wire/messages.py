@@ -47,7 +47,8 @@ class Status(IntEnum):
     ERROR = 1
     """`value` is (code, message, details): see `dthreading.errors.from_wire`."""
     PARKED = 2
-    """The call waits in the replicated state; its answer comes in a later `Reply`."""
+    """The call waits in the replicated state; its answer comes in a later `Reply`. Or, with a `value`
+    that is (answer,): it has its place in the leader's order, and that later `Reply` is foreseen to say so."""
 
 
 # --- the handshake ------------------------------------------------------------------------------------------------
@@ -169,7 +170,8 @@ class Call(NamedTuple):
     """One operation on one object. (session, lane, number) names it for ever; numbers of a lane grow, and may have
     gaps.
 
-    `tell` asks for a PARKED reply when the call has to wait (a timed call starts its timer then).
+    `tell` asks for a PARKED reply when the call has to wait (a timed call starts its timer then), and when a release
+    can be answered early.
     """
 
     session: int

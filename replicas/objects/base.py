@@ -394,6 +394,12 @@ class Replicated:
         """One of `dump_rows`, in order."""
         raise NotImplementedError
 
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:  # noqa: ARG002
+        """(the answer,) to a call that a leader may answer before it is chosen: one that would succeed now, and whose
+        loss with its session is as if its process had died just before it. Changes nothing.
+        """
+        return None
+
     def withdrawn(self, waiter: Waiter) -> None:
         """The caller's time is up and it waits for the verdict: answer it, now or later."""
         waiter.leave()

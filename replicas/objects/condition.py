@@ -63,11 +63,15 @@ class Condition(Replicated):
         """How many wait to be notified."""
         return len(self.waiting)
 
-    def _owned(self, call: Caller, handle: int, thread: int, fence: int | None, complaint: str) -> Ownable:
-        lock = self.host.attached(call.session, handle)
+    def _lock(self, session: int, handle: int) -> Ownable:
+        lock = self.host.attached(session, handle)
         namespace, name, kind = self.arguments
         if not isinstance(lock, Ownable) or lock.kind != kind or self.host.find(namespace, name) is not lock:
             raise Refused("mismatch", f"Condition {self.name!r} is over {kind} {name!r} of {namespace!r}, not this one")
+        return lock
+
+    def _owned(self, call: Caller, handle: int, thread: int, fence: int | None, complaint: str) -> Ownable:
+        lock = self._lock(call.session, handle)
         lock.check_fence(fence)
         if not lock.owned_by(call.session, thread):
             raise Refused("runtime", complaint)
@@ -106,6 +110,12 @@ class Condition(Replicated):
         self.host.unpin(self)
 
     # --- the door's hooks
+
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+        if operation != "notify":
+            return None
+        handle, thread, _, fence = arguments
+        return (None,) if self._lock(session, handle).is_held_as(session, thread, fence) else None
 
     def reacquired(self, waiter: Waiter, fence: int) -> None:
         self.host.touch(self)

@@ -72,6 +72,10 @@ class Ownable(Replicated):
         if fence is not None and fence != self.fence:
             raise Refused("lock_lost", f"{self.kind} {self.name!r}: the hold with fence {fence} was lost")
 
+    def is_held_as(self, session: int, thread: int, fence: int | None) -> bool:
+        """Whether that caller has the very hold that it names."""
+        return self.owner == session and self.fence == fence and self.count > 0 and self.owned_by(session, thread)
+
     # --- how it changes hands
 
     def _take(self, session: int, thread: int, count: int) -> int:
@@ -157,6 +161,9 @@ class Lock(Ownable):
             raise Refused("runtime", "release unlocked lock")
         self._pass_on()
 
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+        return (None,) if operation == "release" and self.is_held_as(session, 0, arguments[0]) else None
+
     def owned_by(self, session: int, thread: int) -> bool:
         return self.owner is not None  # by somebody, as in the standard library
 
@@ -209,6 +216,12 @@ class RLock(Ownable):
         if self.owned_by(call.session, thread):
             raise Refused("runtime", "cannot restore a lock that is held")
         return call.park(self.waiting, (count,), thread)
+
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+        if operation != "release" or self.count != 1:
+            return None
+        fence, thread = arguments
+        return (0,) if self.is_held_as(session, thread, fence) else None
 
     def owned_by(self, session: int, thread: int) -> bool:
         return self.owner == session and self.thread == thread

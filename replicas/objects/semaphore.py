@@ -100,6 +100,12 @@ class Semaphore(Replicated):
 
     # --- the door's hooks
 
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+        """Permits that this session has taken: its end would give them back, too."""
+        if operation != "release" or arguments[1:] != (session,):
+            return None
+        return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
+
     def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
         if answer is not True:
             return

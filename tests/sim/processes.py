@@ -222,7 +222,7 @@ class Process(SimulatedClient):
             self._strands.remove(strand)
 
     def _tell_news(self) -> None:
-        reading.tell(self._news)
+        reading.tell(self._news, self._service._reporter.refused)
         for strand in self._strands:
             if strand.awaits is not None and not strand.awaits.locked():
                 strand.awaits = None

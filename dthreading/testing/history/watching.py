@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from dthreading.connection import runtime
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.objects.shared import Shared
+from dthreading.primitives.home import AtHome
 from dthreading.primitives.proxy import Proxy
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
@@ -119,28 +120,15 @@ class Watched:
 
     def notify(self, n: int = 1) -> None:
         """Of a Condition."""
-        self._record(self._name, "notify", (n,), lambda: self.watched.notify(n))
+        self._record_ahead(self._name, "notify", (n,), lambda: self.watched.notify(n))
 
     def notify_all(self) -> None:
         """Of a Condition."""
-        self._record(self._name, "notify_all", (), self.watched.notify_all)
+        self._record_ahead(self._name, "notify_all", (), self.watched.notify_all)
 
     def task_done(self) -> None:
-        """Of a Queue. Ours returns when it is on its way; a look at it in the same session sees it done."""
-        here, ours = self._here, isinstance(self.watched, Proxy)
-        session = runtime.client().session if ours else 0
-        call = here.begin(self._name, "task_done", ())
-        try:
-            self.watched.task_done()
-        except BaseException as error:
-            here.failed(call, error)
-            raise
-        if ours:
-            self.watched.qsize()
-        if ours and runtime.client().session != session:
-            here.failed(call, OutcomeUnknown("its session ended on the way"))
-        else:
-            here.returned(call, None, None)
+        """Of a Queue."""
+        self._record_ahead(self._name, "task_done", (), self.watched.task_done)
 
     def __enter__(self) -> Any:
         return self.acquire()
@@ -164,7 +152,28 @@ class Watched:
         while rest and rest[-1] is None:
             rest.pop()
         target = self._here.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
-        return self._record(target, name, (*given, *rest), lambda: method(*given, **named))
+        record = self._record_ahead if name == "release" else self._record
+        return record(target, name, (*given, *rest), lambda: method(*given, **named))
+
+    def _record_ahead(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> None:
+        """Ours may return before the log has it. It ends with a look in the same session, which comes behind it."""
+        here = self._here
+        session = runtime.client().session if isinstance(self.watched, Proxy) else 0
+        call = here.begin(target, operation, arguments)
+        try:
+            make()
+        except BaseException as error:
+            here.failed(call, error)
+            raise
+        if session and not self._is_logged(session):
+            here.failed(call, OutcomeUnknown("its session ended on the way"))
+        else:
+            here.returned(call, None, None)
+
+    def _is_logged(self, session: int) -> bool:
+        proxy = self.watched
+        looked = isinstance(proxy, AtHome) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any look
+        return looked and runtime.client().session == session
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
         hold = self._hold if operation == "acquire" else None

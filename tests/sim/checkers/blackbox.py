@@ -87,9 +87,10 @@ class BlackBox:
         operation, arguments = self._as_user(ask)
         self._calls[call] = self.history.invoke(client.name, name, operation, arguments, thread=thread)
 
-    def hears(self, ask: Ask, call: PendingCall) -> None:
-        """It has ended."""
+    def hears(self, ask: Ask, call: PendingCall, copy: PendingCall | None = None) -> None:
+        """It has ended. One that was answered early counts as under way until its `copy` has."""
         recorded = self._calls.get(call)
+        call = copy or call
         if recorded is None:
             return
         if call.lost or call.lane is None:

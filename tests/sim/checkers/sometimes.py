@@ -20,6 +20,13 @@ SOMETIMES = (
     "withdrawn while it waited",
     "woken under a later leader",
     "calls that had to be answered promptly",
+    # of early answers
+    "early: Condition.notify",
+    "early: Lock.release",
+    "early: RLock.release",
+    "early: Semaphore.release",
+    "early: chosen under a later leader",
+    "early: lost with its session",
     # of disks
     "disk: slots in doubt after a restart",
     "disk: sound again after its last batch was damaged",

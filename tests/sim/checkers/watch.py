@@ -21,6 +21,7 @@ from replicas.replica.core import Replica
 from tests.machine.chaos import check as sound
 from tests.sim.checkers.arrivals import Arrivals
 from tests.sim.checkers.blackbox import BlackBox
+from tests.sim.checkers.early import Early
 from tests.sim.checkers.judging import judged, same_lines, shows
 from tests.sim.checkers.kept import Kept
 from tests.sim.checkers.probe import Probe
@@ -67,6 +68,7 @@ class Watch:
         self.reference = Reference()
         self.reference.invented = False
         self.told = Told(kernel, self.reference)
+        self.early = Early(self.told)
         self.probe = Probe(kernel, self.reference)
         self.streams = Streams(self.applied_by, self.told.stands)
         self.promptness = Promptness(self)
@@ -105,6 +107,7 @@ class Watch:
             return effects
 
         machine.apply = watched  # type: ignore[method-assign]
+        self.early.watch(machine)
         self.reigns.begins()
         assert machine.applied <= self.top, f"replica {replica} begins above all that was ever applied"
         sound(machine)
@@ -171,6 +174,7 @@ class Watch:
         self.arrivals.applies(command)
         given = judged(reference, entry, command, effects)
         self.told.decided(entry.slot, given)
+        self.early.decided(entry.slot, given)
         self._judge_leases()
         self.kernel.seen.update(reference.seen)
 

@@ -107,8 +107,10 @@ class WatchedClient(SimulatedClient):
 
     def __init__(self, watch: Watch, *arguments: Any, **named: Any) -> None:
         self._watch = watch
-        self._since: dict[int, tuple[int, int]] = {}
-        """By running thread: what had been seen when its call began, and when that was."""
+        self._since: dict[int, tuple[int, int, list[PendingCall]]] = {}
+        """By running thread: what had been seen when its call began, when that was, and what was answered early."""
+        self._unconfirmed: list[tuple[Any, PendingCall, int, list[PendingCall]]] = []
+        """Calls that were answered early are judged when the log has answered, too."""
         self._numbers: dict[Any, int] = {}
         """Its threads, as the black box calls them."""
         super().__init__(*arguments, **named)
@@ -146,7 +148,8 @@ class WatchedClient(SimulatedClient):
         super().leave(closing=closing)
 
     def _begin(self, running: Any) -> None:
-        self._since[id(running)] = self._watch.told.asks(self, running.ask), self._kernel.now_us
+        since = self._watch.told.asks(self, running.ask)
+        self._since[id(running)] = since, self._kernel.now_us, self._watch.early.ahead()
         super()._begin(running)
         self._watch.streams.asks(running.call)
         thread = str(self._numbers.setdefault(running, len(self._numbers)))
@@ -158,13 +161,35 @@ class WatchedClient(SimulatedClient):
         super()._uses(call)
 
     def _settled(self, running: Any, call: PendingCall) -> None:
-        since, began_us = self._since[id(running)]
-        if self._watch.told.hears(self, running.ask, call, since):
-            self._watch.promptness.decided(began_us)
-        elif call.manner is READ and not call.lost:
-            self._watch.streams.read_answered(self.words, running.ask, call)
-        self._watch.black_box.hears(running.ask, call)
+        since, began_us, ahead = self._since[id(running)]
+        if call.unconfirmed is not None:
+            self._watch.early.heard(call)
+            self._unconfirmed.append((running.ask, call, since, ahead))
+        else:
+            if self._judge(running.ask, call, since, ahead):
+                self._watch.promptness.decided(began_us)
+            elif call.manner is READ and not call.lost:
+                self._watch.streams.read_answered(self.words, running.ask, call)
+            self._watch.black_box.hears(running.ask, call)
         super()._settled(running, call)
+
+    def _judge(self, ask: Any, call: PendingCall, since: int, ahead: list[PendingCall]) -> bool:
+        if not call.lost and call.lane is not None:
+            since = max(since, self._watch.early.behind(call, ahead))
+        return self._watch.told.hears(self, ask, call, since)
+
+    def _tell_news(self) -> None:
+        unconfirmed, self._unconfirmed = self._unconfirmed, []
+        for ask, call, since, ahead in unconfirmed:
+            copy = call.unconfirmed
+            assert copy is not None
+            if copy.settled:
+                self._watch.early.confirmed(copy)
+                self._judge(ask, copy, since, ahead)
+                self._watch.black_box.hears(ask, call, copy)
+            else:
+                self._unconfirmed.append((ask, call, since, ahead))
+        super()._tell_news()
 
     def _fated(self, running: Any, call: PendingCall, fate: Fate) -> None:
         if fate is not Fate.LOST and running.released is None:

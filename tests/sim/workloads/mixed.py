@@ -51,7 +51,7 @@ class Philosophers(Workload):
                 if lives(client, outcome):
                     yield Ask(lock, "release", (outcome.value,), calls.RELEASE)
             if with_butler and lives(client, let_in):
-                yield Ask(butler, "release", (1, let_in.session.id), calls.CHANGE)
+                yield Ask(butler, "release", (1, let_in.session.id), calls.RELEASE_PERMITS)
 
 
 class Pipeline(Workload):

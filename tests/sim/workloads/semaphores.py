@@ -48,7 +48,7 @@ class SemaphoreUse(Workload):
             self.scene.pass_the_word(luck, client, semaphore, "value")
             yield Sleep(luck.choice((0.0, 0.02, 0.3, 0.8)))
             self.inside.leave(me)
-            given = yield Ask(semaphore, "release", (1, outcome.session.id), calls.CHANGE)
+            given = yield Ask(semaphore, "release", (1, outcome.session.id), calls.RELEASE_PERMITS)
             self.scene.saw("semaphore: a permit of a lost session was refused", int(given.value == "lock_lost"))
 
 
@@ -121,7 +121,7 @@ class Excess(Workload):
             elif way < 0.6:
                 yield Ask(semaphore, "acquire", (False, number), calls.TRY_ACQUIRE)
             else:
-                given = yield Ask(semaphore, "release", (luck.choice((1, 1, 1, 2, 3, 4)),), calls.CHANGE)
+                given = yield Ask(semaphore, "release", (luck.choice((1, 1, 1, 2, 3, 4)),), calls.RELEASE_PERMITS)
                 refused = given.how == "error" and given.value == "value"
                 assert not refused or semaphore.kind == "BoundedSemaphore", given
                 self.scene.saw("semaphore: more than there were was refused", int(refused))

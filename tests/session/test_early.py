@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Calls that the leader answers before they are chosen."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ProtocolError
+from dthreading.session import ACQUIRE, RELEASE, PendingCall
+from dthreading.wire.messages import Call, Ended, Reply, Status
+from tests.session.scripted import Script, opened, target
+
+
+def released(script: Script) -> PendingCall:
+    call = script.call(target(), "release", 1, manner=RELEASE)
+    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    assert (call.settled, call.status, call.value) == (True, Status.OK, None)
+    script.said()
+    return call
+
+
+@pytest.mark.parametrize("leaves", ["finish", "abandon"])
+def test_however_its_caller_leaves_it_is_said_again(leaves: str) -> None:
+    """An interrupt does not take back what has its place in the order."""
+    script = opened()
+    getattr(script.session, leaves)(released(script))
+    assert script.said() == []
+    assert (script.session.lent(), script.session.in_flight()) == (1, 0)
+    assert Call(7, 0, 1, 1, "release", (1,), True) in script.reconnect()
+    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    assert script.session.lent() == 1, "the next leader's early answer confirms nothing"
+    for _ in range(2):
+        script.hear(Reply(0, 1, Status.OK, None))
+        assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+
+
+def test_it_ends_with_its_session() -> None:
+    script = opened()
+    script.session.finish(released(script))
+    script.session.news.clear()
+    script.hear(Ended(7))
+    assert (script.session.unconfirmed, script.session.news) == ([], [])
+    assert script.session.cut_short, "the log of the process tells of it"
+
+
+def test_nothing_else_goes_on_before_the_log() -> None:
+    script = opened()
+    acquire, release = script.call(target(), manner=ACQUIRE), script.call(target(), "release", manner=RELEASE)
+    script.hear(Reply(0, 1, Status.PARKED, (1,)))
+    script.hear(Reply(1, 1, Status.PARKED, None))
+    assert not acquire.settled
+    assert not release.settled
+    with pytest.raises(ProtocolError):
+        script.hear(Reply(1, 1, Status.PARKED, ()))
