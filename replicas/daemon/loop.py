@@ -15,6 +15,7 @@ import select
 import selectors
 import socket
 from collections import deque
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -29,6 +30,9 @@ __all__ = ["Loop"]
 CONNECT_S: Final = 2.0
 """How long one address may take to connect. The kernel would ask a host that is cut off again and again, after twice as
 long each time, and be in the middle of such a pause when the way is free."""
+
+LONGEST_S: Final = 3600.0
+"""Of one wait, where asyncio has no timer."""
 
 _READ: Final = select.EPOLLIN
 
@@ -46,6 +50,9 @@ class _Selector(selectors.EpollSelector):
         self.wanted = False
         """Whether asyncio has something to do."""
         self.due: deque[Callable[[], object]] = deque()
+        self.alarm_s = inf
+        """When `alarm` is called, once. Moving it costs nothing; a timer of asyncio's costs a tenth of a command."""
+        self.alarm: Callable[[], object]
         self.crashed: Callable[[Exception], None]
 
     def watch(self, descriptor: int, events: int, ready: Callable[[int], object]) -> None:
@@ -64,11 +71,16 @@ class _Selector(selectors.EpollSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         due, sockets, poll = self.due, self._sockets, self._all.poll
-        until_s = None if timeout is None else monotonic() + timeout
+        now_s = monotonic()
+        until_s = now_s + (LONGEST_S if timeout is None else timeout)
         self.serving, self.wanted = True, False
         try:
             while True:
-                for descriptor, events in poll(timeout):
+                wait_s = min(until_s, self.alarm_s) - now_s
+                if now_s >= self.alarm_s:
+                    self.alarm_s, wait_s = inf, 0
+                    due.append(self.alarm)
+                for descriptor, events in poll(wait_s):
                     ready = sockets.get(descriptor)
                     if ready is not None:
                         try:
@@ -84,7 +96,7 @@ class _Selector(selectors.EpollSelector):
                         self.crashed(error)
                 if self.wanted:
                     return super().select(0)
-                if until_s is not None and (timeout := until_s - monotonic()) <= 0:
+                if (now_s := monotonic()) >= until_s:
                     return []
         finally:
             self.serving = False
