@@ -27,13 +27,16 @@ class Releases:
     def __init__(self) -> None:
         self.held: list[Replicated] = []
         """The object of each."""
+        self.last = b""
+        """The command that was answered early last."""
         self._until_ms = 0
 
-    def hold(self, released: Replicated, now_ms: int) -> None:
+    def hold(self, released: Replicated, body: bytes, now_ms: int) -> None:
         """One more."""
         if not self.held:
             self._until_ms = now_ms + HOLD_MS
         self.held.append(released)
+        self.last = body
 
     def let_go(self) -> None:
         """They wait no longer."""

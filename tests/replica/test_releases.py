@@ -113,6 +113,21 @@ def test_whoever_hears_of_it_finds_it_free(bob_follows: bool) -> None:
     assert two.call(BOB, "locked") == [(Status.OK, False)]
 
 
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_so_does_a_person_who_asks_the_leader(is_cut_off: bool) -> None:
+    """One that has lost its majority says what it has."""
+    two = Two()
+    two.release()
+    if is_cut_off:
+        two.isolate(two.chief)
+    two.say(two.chief, 9, wire.Query(1, "locks", ()))
+    if is_cut_off:
+        assert 9 not in two.said
+        two.pass_ms(1000)
+    (answer,) = two.said[9]
+    assert any(shown["holders"] for shown in answer.value) == is_cut_off
+
+
 def test_a_leader_that_stops_proposes_it_first() -> None:
     two = Two()
     two.release()

@@ -416,3 +416,19 @@ def test_a_host_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPa
                 await loop.connect(full.getsockname(), Talker())
 
     run(story)
+
+
+def test_the_alarm_rings_once_at_its_last_time() -> None:
+    """Moved forward, it is not waited out; and nothing of asyncio's has to be due for it."""
+
+    async def story(loop: Loop) -> None:
+        rung: asyncio.Queue[float] = asyncio.Queue()
+        loop.sockets.alarm = lambda: rung.put_nowait(loop.time())
+        loop.sockets.alarm_s = loop.time() + 3000
+        await asyncio.sleep(0)
+        loop.sockets.alarm_s = due_s = loop.time() + 0.01
+        assert await rung.get() >= due_s
+        await asyncio.sleep(0)
+        assert rung.empty()
+
+    assert run(story) == []
