@@ -254,7 +254,10 @@ def test_without_a_majority_some_calls_fail_and_others_wait(group: Group, start:
     program.tell()
     for name in ("acquire(False)", "locked", "is_set", "qsize", "get_nowait"):
         program.hears(f"{name} GroupUnreachable")
-    program.hears("set OutcomeUnknown", "put_nowait OutcomeUnknown", "release LockLost", "waits")
+    program.hears("set OutcomeUnknown", "put_nowait OutcomeUnknown")
+    # A leader that has not missed its followers yet answers it early; the lock goes with the session either way.
+    assert program.hears() in {"release LockLost", "release None"}
+    program.hears("waits")
     group.cluster.start()
     program.hears("got before", "locked True")
     program.ends(complains="is lost")

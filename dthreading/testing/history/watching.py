@@ -166,7 +166,8 @@ class Watched:
             here.failed(call, error)
             raise
         if session and not self._is_logged(session):
-            here.failed(call, OutcomeUnknown("its session ended on the way"))
+            lost = LockLost if operation in NEVER_ASKED_AGAIN else OutcomeUnknown
+            here.failed(call, lost("its session ended on the way"))
         else:
             here.returned(call, None, None)
 
@@ -194,6 +195,10 @@ class WatchedSide(Watched):
     def acquire(self, blocking: bool = True, timeout: float = -1) -> Any:
         """Recorded with all its arguments."""
         return self._record(self._name, "acquire", (blocking, timeout), lambda: self.watched.acquire(blocking, timeout))
+
+    def release(self) -> None:
+        """It returns when the log has it."""
+        self._record(self._name, "release", (), self.watched.release)
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
         return super()._record(target, operation, (*arguments, self.watched._writes), make)  # noqa: SLF001 - its side
