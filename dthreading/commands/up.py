@@ -17,6 +17,7 @@ VERBS: Final = {
     "logs": "the last lines of each replica's log",
     "upgrade": "give the replicas the version that is installed here, one at a time",
     "replace": "let a new replica take the place of a member",
+    "run": "give a command of dthreading's on one of the hosts, as in `run members list`",
     "down": "stop all replicas; their data stays",
 }
 
@@ -26,7 +27,7 @@ def add_parser(commands: Any) -> None:
     about = "set up and start a group on other hosts, over ssh; given again, it changes only what differs"
     up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs hosts` says more.")
     up.add_argument("file", metavar="FILE", help="a TOML file with a table for each host")
-    up.set_defaults(run=_run, verb="up", host="", successor="")
+    up.set_defaults(run=_run, verb="up", host="", successor="", words=[])
     verbs = up.add_subparsers(metavar="[COMMAND]")
     parsers = {verb: verbs.add_parser(verb, help=text, description=text) for verb, text in VERBS.items()}
     for verb, parser in parsers.items():
@@ -35,10 +36,11 @@ def add_parser(commands: Any) -> None:
     parsers["replace"].add_argument("host", metavar="HOST", help="the member: its name in the file, or its address")
     where = "where the new one is to run (default: a spare host, else HOST itself)"
     parsers["replace"].add_argument("successor", nargs="?", default="", metavar="NEW", help=where)
+    parsers["run"].add_argument("words", nargs=argparse.REMAINDER, metavar="WORDS", help="the command")
 
 
 def _run(arguments: argparse.Namespace) -> int:
     if sys.platform == "win32":
         raise ValueError("`up` runs on Linux and macOS; on Windows use it in WSL")
-    words = [arguments.file, arguments.verb, arguments.host, arguments.successor]
+    words = [arguments.file, arguments.verb, arguments.host, arguments.successor, *arguments.words]
     os.execv(sys.executable, [sys.executable, "-P", "-m", "replicas.installing.remote", *words])  # noqa: S606 - ours

@@ -89,6 +89,7 @@ def test_three_empty_hosts_become_a_group_that_is_changed_while_it_serves(world:
     assert "three: runs, without systemd" in world.up("status")
     assert re.fullmatch(r"(two: .*\n)+", logs := world.up("logs", "two"))
     assert "dthreading-server ready" in logs
+    assert "items" in world.up("run", "locks", "--json")
     assert "are stopped" in world.up("down")
     assert "nothing was changed" in world.up("down")
     assert "one: is stopped" in world.up("status", code=1)

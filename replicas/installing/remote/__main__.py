@@ -13,7 +13,7 @@ from replicas.installing.remote.ssh import connections
 from replicas.installing.steps import StepFailed
 
 
-def main(file: str, verb: str, host: str, successor: str) -> int:
+def main(file: str, verb: str, host: str, successor: str, *words: str) -> int:
     """0: it is so; 1: somebody should look; 2: refused, and nothing was changed."""
     sites: list[Site] = []
     try:
@@ -29,6 +29,7 @@ def main(file: str, verb: str, host: str, successor: str) -> int:
                 "logs": lambda: group.logs(host),
                 "upgrade": lambda: group.up(upgrade=True),
                 "replace": lambda: group.replace(host, successor),
+                "run": lambda: group.run(words),
                 "down": group.down,
             }
             return verbs[verb]()

@@ -189,6 +189,15 @@ class Group:
                 say("\n".join(f"{site.name}: {line}" for line in site.log(LOG_LINES).splitlines()))
         return self._tell_troubles(sites)
 
+    def run(self, words: Sequence[str]) -> int:
+        """A command of `dthreading` on a host whose replica runs."""
+        if not any(site.facts.is_running for site in self._reached):
+            self._tell_troubles(self._sites)
+            raise StepFailed("no replica runs")
+        code, said = self._asker.ask(*words)
+        say(said)
+        return code
+
     # --- their stages
 
     def _form(self) -> list[str]:
@@ -227,7 +236,7 @@ class Group:
         """Add members until there are as many as the file asks for."""
         missing = self._plan.replicas - len(members)
         if missing < 0:
-            _warn(f"The group has {len(members)} members, more than asked for: see `dthreading members remove`.")
+            _warn(f"The group has {len(members)} members, more than asked for: `run members remove` takes one out.")
         if missing <= 0:
             return members
         new = spread(self._spares(members), self._at(members), missing)
