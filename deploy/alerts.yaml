@@ -68,6 +68,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "objects are in quarantine: the replicas' logs say why"
+      - alert: DthreadingDeadlock
+        expr: dthreading_worries{kind="deadlock"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "threads wait for each other for ever: `dthreading status` says which, and at which lines"
       # What shows over time.
       - alert: DthreadingNotReady
         expr: dthreading_ready == 0

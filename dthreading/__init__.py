@@ -50,6 +50,7 @@ from threading import (
 from dthreading.connection import system as _system  # noqa: F401 - keeps clocks and files as they are now
 from dthreading.errors import (
     AmbiguousName,
+    Deadlock,
     DThreadingError,
     GroupUnreachable,
     InternalError,
@@ -94,6 +95,7 @@ __all__ = [
     "BrokenBarrierError",
     "Condition",
     "DThreadingError",
+    "Deadlock",
     "Event",
     "ExceptHookArgs",
     "GroupUnreachable",

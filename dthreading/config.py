@@ -102,6 +102,10 @@ SETTINGS: Final = (
         "What to do once this process's session is lost, or a release is refused after it has returned.",
     ),
     Setting(
+        "on_deadlock", "DTHREADING_ON_DEADLOCK", "warn or raise", "warn",
+        "Whether the call that has joined a deadlock last raises `Deadlock`, besides the warning.",
+    ),
+    Setting(
         "", NAMING_VARIABLE, "auto, warn or strict", "warn with servers, auto without",
         "What to say of an unnamed object that other processes cannot find by name.",
     ),
@@ -131,6 +135,7 @@ class Settings(NamedTuple):
     certificates: Certificates | None = None
     """In place of the secret."""
     on_lost: OnLost = None
+    on_deadlock: str = "warn"
 
     @property
     def embedded(self) -> bool:
@@ -166,6 +171,7 @@ def configure(
     tls_key: str | os.PathLike[str] | None = None,
     tls_ca: str | os.PathLike[str] | None = None,
     on_lost: OnLost = None,
+    on_deadlock: str | None = None,
 ) -> None:
     """Says where the group is, before the first lock is used. What is left out stays as it is.
 
@@ -181,6 +187,7 @@ def configure(
         tls_ca: the path of the authority's certificate that replicas have to show one of.
         on_lost: called with `Lost(session, why)` in a thread of its own; or "interrupt" (KeyboardInterrupt in the main
             thread), or "exit" (ends the process at once, with status 70).
+        on_deadlock: "warn" in the log; or "raise" `Deadlock` as well, in the call that has joined one last.
 
     Raises:
         TypeError: a namespace that is no text.
@@ -199,6 +206,7 @@ def configure(
         "tls_key": None if tls_key is None else os.fspath(tls_key),
         "tls_ca": None if tls_ca is None else os.fspath(tls_ca),
         "on_lost": on_lost,
+        "on_deadlock": on_deadlock,
     }
     given = {**_given, **{name: value for name, value in told.items() if value is not None}}
     settings = _read(given, os.environ)
@@ -284,6 +292,7 @@ def _read(given: dict[str, Any], environment: Any) -> Settings:
         patience=meanings.seconds(*values["patience"], PATIENCE_S),
         certificates=meanings.certificates(*(values[name][1] for name in ("tls_cert", "tls_key", "tls_ca"))),
         on_lost=_on_lost(values["on_lost"][1]),
+        on_deadlock=_on_deadlock(*values["on_deadlock"]),
     )
     if not SESSION_TTL_MS_MIN <= settings.lease * 1000 <= SESSION_TTL_MS_MAX:
         shortest, longest = SESSION_TTL_MS_MIN / 1000, SESSION_TTL_MS_MAX / 1000
@@ -298,3 +307,9 @@ def _on_lost(value: OnLost) -> OnLost:
     if value is not None and not callable(value) and value not in ON_LOST_WORDS:
         raise ValueError(f'on_lost {value!r} is neither a callable nor "interrupt" nor "exit"')
     return value
+
+
+def _on_deadlock(source: str, value: str | None) -> str:
+    if value not in (None, "warn", "raise"):
+        raise ValueError(f'{source} {value!r} is neither "warn" nor "raise"')
+    return value or "warn"

@@ -7,6 +7,7 @@ very classes.
     │   ├── LockLost (RuntimeError)          you held it, and your lease ended before you were done
     │   ├── OutcomeUnknown (RuntimeError)    the session ended with the call on its way: it may have happened, once
     │   ├── GroupUnreachable (ConnectionError)   no replica answered for one lease
+    │   ├── Deadlock (RuntimeError)          on_deadlock="raise": this call would have waited for ever
     │   ├── TasksLost (RuntimeError)         join(): getters died with n items taken and not done
     │   ├── ItemUnreadable (ValueError)      get(): the item was taken, and this process cannot make an object of it
     │   ├── ObjectGone (RuntimeError)        a private object whose last session has ended
@@ -37,6 +38,7 @@ __all__ = [
     "AmbiguousName",
     "ClassMismatch",
     "DThreadingError",
+    "Deadlock",
     "GroupUnreachable",
     "InternalError",
     "ItemUnreadable",
@@ -71,6 +73,10 @@ class OutcomeUnknown(DThreadingError, RuntimeError):
 
 class GroupUnreachable(DThreadingError, ConnectionError):
     """No replica of the group answered for one lease."""
+
+
+class Deadlock(DThreadingError, RuntimeError):
+    """With `on_deadlock="raise"`: this call was the last to join threads that wait for each other. It took nothing."""
 
 
 class TasksLost(DThreadingError, RuntimeError):

@@ -17,9 +17,10 @@ from concurrent import futures
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.asyncio import shared
-from dthreading.asyncio.takes import NOBODY, Take, new_ticket
+from dthreading.asyncio.takes import NOBODY, Take
 from dthreading.connection import runtime
 from dthreading.connection.loops import running_loop
+from dthreading.connection.threads import Ticket
 from dthreading.primitives import parcels
 from dthreading.primitives.naming import Name, mint
 from dthreading.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
@@ -150,6 +151,6 @@ def _fill_queue(made: Any, proxy: Any) -> Iterator[Take]:
 
 
 def _take(proxy: Any, operation: str) -> Take:
-    ticket = new_ticket()
+    ticket = Ticket(None)
     value, session = proxy._ask(operation, (False, ticket.token), GET_NOWAIT if operation == "get" else TRY_ACQUIRE)
     return Take(NOBODY, ticket, session, value if proxy._proxy_kind == "Lock" else 0)

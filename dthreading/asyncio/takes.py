@@ -123,6 +123,14 @@ class Takes(Record):
         with self._updating:
             return any(take.session == session for take in self._all.values())
 
+    def takers(self, session: int) -> dict[int, int]:
+        if not self._updating.acquire(blocking=False):
+            return {}
+        try:
+            return {take.token: 1 for take in self._all.values() if take.session == session}
+        finally:
+            self._updating.release()
+
     def forget_all(self) -> None:
         self._all.clear()
         self._by_task.clear()

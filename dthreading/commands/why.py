@@ -15,6 +15,8 @@ from dthreading.commands.finding import add_name, described, find_one, refuse
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import ask_one, settings_of
 from dthreading.config import Settings
+from dthreading.wire.deadlocks import ShownDeadlock, in_words
+from dthreading.wire.limits import PLACES_SHOWN
 from dthreading.wire.listing import chain_of, holders_of
 
 __all__ = ["add_parser"]
@@ -23,9 +25,6 @@ ABOUT: Final = "who holds an object, since when, at which line of which program,
 
 ASKED_MAX: Final = 10
 """So many programs are asked where they stand: the holders and the first in line."""
-
-PLACES_SHOWN: Final = 3
-"""Of a thread's lines, innermost first; --json has more."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
@@ -52,11 +51,17 @@ def _run(arguments: argparse.Namespace) -> int:
     _locate(settings, answer, known)
     everything = ask_one(settings, answer["asked"], "locks", "")
     chain = list(chain_of(known, [] if isinstance(everything, str) else everything))
+    places = {(each["namespace"], each["name"]) for each in (known, *chain)}
+    deadlocks = [
+        deadlock
+        for deadlock in answer.get("deadlocks", ())
+        if any((wait["namespace"], wait["name"]) in places for wait in deadlock["waits"])
+    ]
     if arguments.json:
         waits_for = [{key: each[key] for key in ("kind", "namespace", "name", "holders")} for each in chain]
-        print_json({"asked": answer["asked"], "object": known, "holder_waits_for": waits_for})
+        print_json({"asked": answer["asked"], "object": known, "holder_waits_for": waits_for, "deadlocks": deadlocks})
     else:
-        for line in _told(known, chain):
+        for line in _told(known, chain, deadlocks):
             say(harmless(line))
     return 0
 
@@ -81,7 +86,7 @@ def _locate(settings: Settings, answer: dict[str, Any], known: dict[str, Any]) -
             list(pool.map(ask, parties))
 
 
-def _told(known: dict[str, Any], chain: list[dict[str, Any]]) -> Iterator[str]:
+def _told(known: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[ShownDeadlock]) -> Iterator[str]:
     if known["fault"]:
         yield f"{described(known)} is broken: {known['fault']}"
     elif running := known.get("running"):
@@ -96,8 +101,12 @@ def _told(known: dict[str, Any], chain: list[dict[str, Any]]) -> Iterator[str]:
     for each in chain:
         yield f"  which waits for {described(each)}, held by {' and '.join(map(who, each['holders'])) or 'nobody'}"
     places = [(each["namespace"], each["name"]) for each in (known, *chain)]
-    if len(set(places)) < len(places):
-        yield "  That is a deadlock: none of them goes on by itself"
+    if not deadlocks and len(set(places)) < len(places):
+        yield "  That is a circle: a deadlock, unless a timeout or another thread ends it"
+    for deadlock in deadlocks:
+        head, *waits = in_words(deadlock)
+        yield f"  That is a deadlock: {head}"
+        yield from (f"    {line}" for line in waits)
     for number, waiter in enumerate(known["waiters"], 1):
         yield f"{number}. {who(waiter)}"
         yield from _standing(waiter)

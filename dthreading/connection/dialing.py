@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from dthreading.connection import deadlocks
 from dthreading.connection.link import LAST_S, Link
 from dthreading.connection.system import monotonic, sleep
 from dthreading.connection.telling import logger
@@ -288,6 +289,10 @@ class Dialer:
                 link.broken = f"{link.name} sends its clients on: {reason}"
             case wire.Where():
                 link.outbox.append(frame(encode(stands(message))))
+            case wire.Probe() if session is not None and session.ready:
+                link.outbox.append(frame(encode(deadlocks.answer(message, session))))
+            case wire.Deadlocked() if session is not None and session.id == message.session:
+                deadlocks.hear(message, session)
             case wire.Opened(nonce=nonce, session=given) if (
                 session is not None and not session.id and nonce == session.opening.nonce and given in self._sessions
             ):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who has the lock that a call waits for: said in the log once that has taken long, with what `dthreading locks` knows.
+"""Waits of threads that take long: noted for the search for deadlocks, and the log says who has what they wait for.
 
 A short wait pays nothing for it. A long one is told once, from a thread of its own: handlers of the logger are the
 user's code. One that waits for a lock of ours itself says nothing of that, or it would wait for its own words.
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.connection.asking import ask_any
 from dthreading.connection.system import Thread
 from dthreading.connection.telling import INFO, logger
+from dthreading.connection.threads import thread_token
 from dthreading.errors import DThreadingError, NotAllowed
 from dthreading.session import ACQUIRE
 from dthreading.wire.platforms import LOCK_WAIT_S
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from dthreading.config import Settings
     from dthreading.session import PendingCall
 
-__all__ = ["LONG_S", "sleep"]
+__all__ = ["LONG_S", "endless", "sleep"]
 
 LONG_S: Final = 2.0
 """A wait that is longer is worth a line: by then somebody wonders."""
@@ -35,16 +36,34 @@ TOLD_MAX: Final = 8
 _told: Final[dict[tuple[str, str], PendingCall]] = {}
 """By object, the wait that was told of. Its operations are single steps in C, so its users share no lock."""
 
+endless: Final[dict[object, tuple[PendingCall, int]]] = {}
+"""The long waits that no timeout ends, each with the number of its thread. By that number; and by the event loop that
+the thread runs, whose tasks all wait with it."""
+
 
 def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
     """Until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, when that has taken long."""
-    if call.is_long or 0 <= most_s <= LONG_S:
+    if call.is_long and (most_s < 0 or call.manner.interrupt_keeps):  # a Condition's waiter needs its lock back
+        _wait_noted(call, most_s)
+    elif call.is_long or 0 <= most_s <= LONG_S:
         _wait(call, most_s)
     elif not _wait(call, LONG_S):
         call.is_long = True
         if call.manner is ACQUIRE and logger.hears(INFO) and not _is_logging() and _is_first(call):
             with contextlib.suppress(RuntimeError):  # too many threads
                 Thread(target=_tell, args=(call, settings), name="dthreading-log", daemon=True).start()
+
+
+def _wait_noted(call: PendingCall, most_s: float) -> None:
+    thread = thread_token()
+    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    blocked = (thread, (running_loop and running_loop()) or thread)
+    try:
+        endless.update(dict.fromkeys(blocked, (call, thread)))
+        _wait(call, most_s)
+    finally:
+        for one in blocked:
+            endless.pop(one, None)
 
 
 def _wait(call: PendingCall, most_s: float) -> bool:

@@ -23,7 +23,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading.connection.system import monotonic
-from dthreading.connection.threads import token_of
+from dthreading.connection.threads import token_of, token_of_anybody
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
 from dthreading.primitives.home import AtHome, forget, has_complaint, homes, share, sharing, soon_s
@@ -326,7 +326,7 @@ def _close_held(lock: OwnableAtHome) -> None:
     owner, depth = _holder(lock)
     if not depth:
         return
-    twin, token = lock._home_twin(), token_of(owner or _thread.get_ident())
+    twin, token = lock._home_twin(), token_of(owner) if owner else token_of_anybody()
     if isinstance(lock, RLock):
         fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, soon_s())
         release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)

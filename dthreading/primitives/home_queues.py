@@ -128,6 +128,7 @@ class HousedQueue(Housed):
 
     _home_kind: ClassVar[type[FirstFirst]] = FirstFirst
     _serializer: Any
+    _proxy_taken: Any
 
     def _home_begin(self, maxsize: int, _: bool) -> None:
         self._home_open(self._home_kind(maxsize))
@@ -224,6 +225,7 @@ class HousedQueue(Housed):
         for _ in range(taken if home.has_done else min(taken, TAKEN_MAX)):
             self._ask("put", (False, encode_item(None), None, token), PUT_NOWAIT)
             shared.get(self)
+            self._proxy_taken.disown()
         ordered = zip(items, home.priorities(), strict=True)
         each = [(False, parcels.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)

@@ -134,6 +134,7 @@ class SemaphoreAtHome(Housed, Semaphore, shared=Semaphore):
         home = self._home
         for _ in range(home._initial_value - home._value):
             Semaphore.acquire(self, blocking=False)
+            self._proxy_taken.disown()
         if home._value > home._initial_value:
             Semaphore.release(self, home._value - home._initial_value)
 

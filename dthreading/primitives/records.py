@@ -8,6 +8,7 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
+from dthreading.connection.deadlocks import takers
 from dthreading.connection.reporting import holders
 from dthreading.connection.runtime import client, forking_thread
 from dthreading.wire.messages import Lifetime
@@ -35,6 +36,11 @@ class Record:
         """Whether what stands in it may have been given to this session."""
         del session
         return True
+
+    def takers(self, session: int) -> dict[int, int]:
+        """By thread, how many it has taken in that session; nobody where that is not known. It never waits."""
+        del session
+        return {}
 
     def forget_all(self) -> None:
         """Nothing stands in it any more."""
@@ -64,6 +70,14 @@ def record_of(kind: type[R], target: Target) -> R:
         if known is None:
             known = _known[place] = kind(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
         return cast("R", known)
+
+
+def _takers(namespace: str, name: str, session: int) -> dict[int, int]:
+    records = [_known.get((kind, namespace, name)) for kind in Record.__subclasses__()]
+    return {thread: n for record in records if record is not None for thread, n in record.takers(session).items()}
+
+
+takers.append(_takers)
 
 
 def is_own(session: int) -> bool:

@@ -12,9 +12,11 @@ import _thread
 import os
 import sys
 import threading
+import weakref
 from collections import deque
 from typing import Final
 
+from dthreading.connection.threads import thread_token
 from dthreading.errors import LockLost
 from dthreading.primitives.proxy import Proxy
 from dthreading.primitives.records import Record, is_own, outliving, record_of
@@ -26,11 +28,15 @@ PARENTS: Final = 2**63 - 1
 group refuses it, unless things are counted and nothing comes back by itself."""
 
 
-class _Own(threading.local):
-    """What each thread has of its own; it ends with the thread."""
+class _Counts(dict[int, int]):
+    """By session. Unlike a plain dict, it can be referred to weakly."""
 
-    def __init__(self) -> None:
-        self.counts: dict[int, int] = {}
+
+class _Own(threading.local):
+    """What each thread has of its own; it ends with the thread. Others find it in `everybody`, by its number."""
+
+    def __init__(self, everybody: weakref.WeakValueDictionary[int, _Counts]) -> None:
+        self.counts = everybody[thread_token()] = _Counts()
 
 
 class Taken(Record):
@@ -38,12 +44,13 @@ class Taken(Record):
     where threads do that.
     """
 
-    __slots__ = ("_counts", "_inherited", "_own", "_updating")
+    __slots__ = ("_counts", "_everybody", "_inherited", "_own", "_updating")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self._counts: dict[int, int] = {}
-        self._own = _Own()
+        self._everybody: weakref.WeakValueDictionary[int, _Counts] = weakref.WeakValueDictionary()
+        self._own = _Own(self._everybody)
         self._inherited = False
         self._updating = _thread.RLock()  # also for a finalizer that takes or gives in the middle of it
 
@@ -77,8 +84,17 @@ class Taken(Record):
             given[0] = n
         return given
 
+    def disown(self) -> None:
+        """What the calling thread has taken was for others: it has moved a private object to the group."""
+        self._own.counts.clear()
+
     def has(self, session: int) -> bool:
         return session in self._counts
+
+    def takers(self, session: int) -> dict[int, int]:
+        takers = {token: count for token, counts in list(self._everybody.items()) if (count := counts.get(session))}
+        # They add up to more once a thread has given back what another took: then nobody knows whose the rest are.
+        return takers if sum(takers.values()) <= self._counts.get(session, 0) else {}
 
     def forget_all(self) -> None:
         self._counts.clear()
@@ -95,6 +111,8 @@ class Taken(Record):
         del forker  # what each thread has of its own tells more: see `_Own`
         self._inherited = self.unwound or not self._counts.keys().isdisjoint(self._own.counts)
         self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
+        self._everybody.clear()
+        self._everybody[thread_token()] = self._own.counts  # it has a new number by now
         self.forget_all()
 
 

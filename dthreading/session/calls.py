@@ -146,7 +146,7 @@ class Carrier(Protocol):
 
 class PendingCall:
     """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking` and `read_until` are the
-    runtime's, and so is `is_long`; nothing here looks at them.
+    runtime's, and so are `is_long` and `is_deadlocked`; nothing here looks at them.
 
     What a call begins with stands in the class: to fill so many slots would be a twentieth of what a call costs.
     """
@@ -154,7 +154,7 @@ class PendingCall:
     reading: Any = None
     taking = False
     read_until = 0.0
-    is_long = False
+    is_long = is_deadlocked = False
     session: Carrier | None = None
     lane: "Lane | None" = None
     number = 0

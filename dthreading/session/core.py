@@ -254,6 +254,18 @@ class ClientSession:
         elif not call.finished:
             self._lanes.free.append(lane)  # interrupted before it was published
 
+    def waiting(self, index: int, number: int) -> PendingCall | None:
+        """The call with that number on that lane, if its caller still waits for it."""
+        lane = self._lanes.get(index)
+        call = None if lane is None else lane.pending
+        return call if call is not None and call.number == number and not call.abandoned else None
+
+    def fail(self, call: PendingCall, error: Exception) -> None:
+        """It is undone, and its caller raises that."""
+        self.abandon(call)
+        call.error = error
+        self._settle(call)
+
     def refuse(self, error: Exception) -> None:
         """The group will not have us: whoever waits for the session should know, as long as there is none to save."""
         waiting, self._waiting = self._waiting, deque()

@@ -261,6 +261,7 @@ TAGS: Final[dict[int, type]] = {
     21: messages.CloseAtEnd,
     22: messages.Query,
     23: messages.Stands,
+    24: messages.Waits,
     30: messages.Opened,
     31: messages.Resumed,
     32: messages.Ended,
@@ -271,6 +272,8 @@ TAGS: Final[dict[int, type]] = {
     37: messages.Answer,
     38: messages.Servers,
     39: messages.Where,
+    40: messages.Probe,
+    41: messages.Deadlocked,
 }
 """Tags of client messages: below 100. Replicas' own are from 100 on, internal commands from 200 on."""
 

@@ -63,6 +63,15 @@ ATTACHMENTS_PER_SESSION_MAX: Final = 1_000_000
 OBJECTS_LISTED_MAX: Final = 1000
 """The most objects, or sessions, in one answer to a person: it must fit a frame. `dthreading locks` tells of more."""
 
+PROBED_MAX: Final = 2000
+"""The most holders and waits of one client that are looked at for deadlocks: they must fit a frame."""
+
+PLACES_SHOWN: Final = 3
+"""So many lines of a thread are shown, innermost first: what it does, and on whose behalf."""
+
+PLACE_CHARACTERS_MAX: Final = 300
+"""Of a line's file the end is told: it says more than the beginning."""
+
 SESSION_TTL_MS_MIN: Final = 500
 """The shortest lease. Below it, ordinary scheduling noise on a busy machine would end sessions."""
 

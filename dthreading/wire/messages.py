@@ -237,6 +237,27 @@ class Stands(NamedTuple):
     places: tuple[tuple[str, ...], ...]
 
 
+class Wait(NamedTuple):
+    """A thread or task cannot go on before this call, which has no timeout, is answered."""
+
+    thread: int
+    lane: int
+    number: int
+    may_signal: bool
+    """It waits outside of `with`: if for what it has itself, then perhaps for another thread to give that back."""
+    raises: bool
+    """The call may be ended with `Deadlock`."""
+    places: tuple[str, ...]
+
+
+class Waits(NamedTuple):
+    """Answers `Probe`, of those alone that wait. `takers`: (object, thread, how many it has taken there)."""
+
+    session: int
+    waits: tuple[Wait, ...]
+    takers: tuple[tuple[int, int, int], ...]
+
+
 class Query(NamedTuple):
     """A person asks (role ADMIN): "status", "locks", ... Answered from one replica's own state, without a quorum."""
 
@@ -293,6 +314,24 @@ class Where(NamedTuple):
     threads: tuple[int, ...]
 
 
+class Probe(NamedTuple):
+    """Others wait for these threads, and for who has taken something of these objects (number, namespace, name): what
+    do they wait for? Said, as `Deadlocked` is, only to clients whose nonces are marked: others do not know the word.
+    """
+
+    threads: tuple[int, ...]
+    objects: tuple[tuple[int, str, str], ...]
+
+
+class Deadlocked(NamedTuple):
+    """These calls, pairs of (lane, number), are in a deadlock; `raising` has the one that is to end it, if any."""
+
+    session: int
+    calls: tuple[tuple[int, int], ...]
+    raising: tuple[tuple[int, int], ...]
+    text: str
+
+
 class Leader(NamedTuple):
     """Who leads now ("" when unknown). Clients prefer the leader and move to it when it suits them."""
 
@@ -331,8 +370,11 @@ class Lifetime(IntEnum):
 
 Handshake: TypeAlias = Hello | Claim | Challenge | BoundChallenge | Proof | Welcome | Rejected
 Command: TypeAlias = Open | Resume | Close | Attach | Detach | Call | Withdraw | Acknowledge
-ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Query
-ToClient: TypeAlias = Opened | Resumed | Ended | Reply | Alive | Where | Leader | MoveOn | Servers | Answer | Rejected
+ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Waits | Query
+ToClient: TypeAlias = (
+    Opened | Resumed | Ended | Reply | Alive | Where | Probe | Deadlocked
+    | Leader | MoveOn | Servers | Answer | Rejected
+)  # fmt: skip
 Message: TypeAlias = Handshake | ToReplica | Stands | ToClient
 
 COMMANDS: Final = (Open, Resume, Close, Attach, Detach, Call, Withdraw, Acknowledge)

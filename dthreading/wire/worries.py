@@ -12,6 +12,7 @@ import time
 from enum import StrEnum, auto
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from dthreading.wire.deadlocks import in_words
 from dthreading.wire.groups import descends
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ class Kind(StrEnum):
     DISK_FULL = auto()
     CERTIFICATE_ENDS = auto()
     OBJECTS_BROKEN = auto()
+    DEADLOCK = auto()
 
 
 class Worry(NamedTuple):
@@ -55,7 +57,7 @@ class Worry(NamedTuple):
     over: str
     """What is said when it has ended."""
     about: tuple[int, str] = (0, "")
-    """The id and address of the other member that it is about."""
+    """The id and address of the other member that it is about; or 0, and what tells it from others of its kind."""
 
 
 def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
@@ -66,6 +68,12 @@ def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
         what = "1 object is" if broken == 1 else f"{broken} objects are"
         text = f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
         yield Worry(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
+    for deadlock in status.get("deadlocks", ()):
+        head, *waits = map(str.strip, in_words(deadlock))
+        text = f"deadlock: {head}: {' '.join(waits)}. End one of these programs, or use `dthreading release --force`"
+        first = deadlock["waits"][0]
+        over = f"the deadlock of session {first['session']} at {first['name']!r} is over"
+        yield Worry(Kind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
 
 
 def _of_outsider(status: dict[str, Any]) -> Iterator[Worry]:

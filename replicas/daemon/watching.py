@@ -128,6 +128,7 @@ class Watching:
         if core.forced != self._forced[0]:
             self._forced = core.forced, self._loop.time()
         facts["forced"] = core.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
+        facts["deadlocks"] = core.deadlocks.shown()
         facts["in_reach"] = len(core.servers) - len(facts["silent"])
         facts["broken"] = 0 if core.machine is self._whole else core.machine.describe("status")["broken"]
         self._whole = None if facts["broken"] else core.machine

@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.wire.codec import Codec
+from dthreading.wire.messages import Waits
 from replicas.paxos import messages as paxos
 from replicas.replica import formation
 from replicas.replica.soundness import FLAWS, account
@@ -13,6 +14,7 @@ from replicas.replica.soundness import FLAWS, account
 __all__ = [
     "Account",
     "Ask",
+    "Blocked",
     "ConfirmKeepalive",
     "Forward",
     "KeepaliveConfirmed",
@@ -113,6 +115,13 @@ class Account(NamedTuple):
     """As `machine.audit.digests` reads them."""
 
 
+class Blocked(NamedTuple):
+    """Everybody to everybody: what a client of mine has said of its waits, and the slot in which each has parked."""
+
+    said: Waits
+    slots: tuple[int, ...]
+
+
 PeerMessage: TypeAlias = (
     paxos.PeerMessage
     | formation.FormationMessage
@@ -126,6 +135,7 @@ PeerMessage: TypeAlias = (
     | Ask
     | Told
     | Account
+    | Blocked
 )
 
 _MESSAGES: Final[dict[int, type]] = {
@@ -141,9 +151,10 @@ _MESSAGES: Final[dict[int, type]] = {
     167: Told,
     168: Account,
     169: Missed,
+    170: Blocked,
 }
 
-_REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, Ask, Told})
+_REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, Ask, Told, Blocked})
 """Their numbers are a client's, or a person's, who may have sent anything: that must not end a link of ours."""
 
 codec: Final[Codec[PeerMessage]] = Codec(

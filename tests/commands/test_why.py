@@ -84,10 +84,12 @@ def test_why_goes_from_program_to_program(group: Cluster, programs: Programs) ->
 
     mill.tell()
     group.until(lambda: group.leader().ask("locks", "orders")[0]["waiting"])
+    group.until(lambda: all(node.ask("status")["deadlocks"] for node in group.nodes))
     said = why(group.client_environment(), "stock")
     assert "  which waits for Lock 'orders' of shop, held by store.py " in said
     assert "  which waits for Lock 'stock' of shop, held by mill.py " in said
-    assert "  That is a deadlock: none of them goes on by itself" in said
+    assert "  That is a deadlock: 2 threads or tasks wait for each other\n    (a) store.py " in said
+    assert f" waits in Lock.acquire of 'stock' for (b)\n      {waits}\n    (b) mill.py " in said
 
 
 def test_why_tells_as_much_where_nothing_is_configured(tmp_path: Path) -> None:

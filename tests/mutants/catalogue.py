@@ -35,6 +35,7 @@ SIMULATIONS: Final = {
     "classes": ("classes",),
     "coroutines": ("coroutines",),
     "read_write": ("read-write",),
+    "deadlocks": ("deadlocks",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no world has name servers

@@ -109,6 +109,12 @@ def _read_write() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.READ_WRITE)
 
 
+def _deadlocks() -> Callable[[int], Any]:
+    """Those in which threads and tasks wait for each other."""
+    running = importlib.import_module("tests.sim.running")
+    return lambda seed: running.run_group(seed, running.DEADLOCKS)
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.sim.directory").Directory
     return lambda seed: directory(seed).run()
@@ -124,6 +130,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "programs": _programs,
     "coroutines": _coroutines,
     "read-write": _read_write,
+    "deadlocks": _deadlocks,
 }
 
 

@@ -11,7 +11,7 @@ import _thread
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 from unittest import mock
@@ -27,7 +27,7 @@ from tests.sim.programs import Program
 from tests.sim.programs_world import ProgramsWorld
 from tests.sim.strands import Gone
 
-__all__ = ["CoroutinesWorld", "plan_of"]
+__all__ = ["CoroutinesWorld", "plan_of", "run_loop"]
 
 TROUBLE_US: Final = 8_000_000
 
@@ -83,6 +83,18 @@ class _Loop(asyncio.BaseEventLoop):
         """Tasks of a process that was killed are left pending, and those of a void round with their errors."""
 
 
+def run_loop(process: Process, main: Coroutine[Any, Any, None]) -> None:
+    """`asyncio.run`, in a thread of that process."""
+    loop = _Loop(process)
+    try:
+        loop.run_until_complete(main)
+    finally:
+        for task in sorted(asyncio.all_tasks(loop), key=lambda task: int(task.get_name().partition("-")[2])):
+            with contextlib.suppress(Gone, Exception):  # here, where `dthreading` is this process's
+                task.get_coro().close()
+        loop.close()
+
+
 class Cancelling(Program):
     """Round after round."""
 
@@ -95,16 +107,11 @@ class Cancelling(Program):
                 await asyncio.sleep(0.001)
 
         def run() -> None:
-            loop = _Loop(process)
             try:
-                loop.run_until_complete(play())
+                run_loop(process, play())
             finally:
                 for what, times in rounds.seen.items():
                     self.scene.saw(f"coroutines: {what}", times)
-                for task in sorted(asyncio.all_tasks(loop), key=lambda task: int(task.get_name().partition("-")[2])):
-                    with contextlib.suppress(Gone, Exception):  # here, where `dthreading` is this process's
-                        task.get_coro().close()
-                loop.close()
 
         yield run
 

@@ -103,6 +103,8 @@ class Plan(NamedTuple):
     coroutines: bool = False
     read_write: bool = False
     """And those are of asyncio (see coroutines_world.py)."""
+    deadlocks: bool = False
+    """Or they deadlock (see deadlocks_world.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """The same world with less in it."""

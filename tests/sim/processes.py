@@ -25,7 +25,7 @@ from tests.sim.client import SWITCH_US, SimulatedClient
 from tests.sim.network import evenly
 from tests.sim.strands import Gone, Strand
 
-__all__ = ["Process"]
+__all__ = ["Process", "wait"]
 
 LATE_US: Final = (0, 1_500)
 """How much later than its other threads the service thread runs again after the process has stood still."""
@@ -91,6 +91,14 @@ class _Client(Client):
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
         if self._process.alive:  # else there is nobody to wait for the verdict
             super()._keep(call, kept)
+
+
+def wait(call: PendingCall, most_s: float) -> bool:
+    """In the place of `long_waits._wait`, for worlds whose clients sleep there."""
+    client: Any = runtime.client()
+    if call.wake.locked():
+        client._process.sleep(most_s, call.wake)
+    return bool(call.wake.acquire(False))
 
 
 class Process(SimulatedClient):

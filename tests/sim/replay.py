@@ -38,7 +38,7 @@ def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.replay", description=__doc__)
-    parser.add_argument("what", choices=("group", "programs", "coroutines", "read-write", "consensus"))
+    parser.add_argument("what", choices=("group", "programs", "coroutines", "read-write", "deadlocks", "consensus"))
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
     parser.add_argument("--clients", type=int)
@@ -89,6 +89,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
         programs=options.what == "programs",
         coroutines=options.what == "coroutines",
         read_write=options.what == "read-write",
+        deadlocks=options.what == "deadlocks",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.sim import coroutines_world, mishaps, read_write_world, wishes, workloads
+from tests.sim import coroutines_world, deadlocks_world, mishaps, read_write_world, wishes, workloads
 from tests.sim.classes import VERSIONS
 from tests.sim.classes_world import ClassesWorld
 from tests.sim.guarded_world import GuardedWorld
@@ -43,11 +43,15 @@ class Options(NamedTuple):
     """The same for programs of asyncio."""
     read_write: bool = False
     """The same for those with a ReadWriteLock."""
+    deadlocks: bool = False
+    """And for those that deadlock."""
 
     def plan(self, seed: int) -> Plan:
         """The world of a seed."""
         if self.read_write:
             return read_write_world.plan_of(seed).without(self.without)
+        if self.deadlocks:
+            return deadlocks_world.plan_of(seed).without(self.without)
         if self.coroutines:
             return coroutines_world.plan_of(seed).without(self.without)
         if self.programs:
@@ -63,8 +67,10 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this world again."""
-        what = "coroutines" if self.coroutines else "programs" if self.programs else "group"
-        words = [f"python -m tests.sim.replay {'read-write' if self.read_write else what} {seed}"]
+        what = next(
+            (kind for kind in ("read_write", "deadlocks", "coroutines", "programs") if getattr(self, kind)), "group"
+        )
+        words = [f"python -m tests.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
         words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != TROUBLE_US / 1e6 else []
@@ -77,12 +83,15 @@ DRAWN = Options()
 PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
 READ_WRITE = Options(read_write=True)
+DEADLOCKS = Options(deadlocks=True)
 
 
 def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
     """The world of that plan, of the kind that it needs."""
     if plan.read_write:
         return read_write_world.ReadWriteWorld(plan, story)
+    if plan.deadlocks:
+        return deadlocks_world.DeadlocksWorld(plan, story)
     if plan.coroutines:
         return coroutines_world.CoroutinesWorld(plan, story)
     if plan.programs:

@@ -134,6 +134,7 @@ class Reader:
             "sessions": {(): len(machine.sessions)},
             "sessions_expired": {(): core.expired},
             "forced": {(): core.forced},
+            "deadlocks": {(): core.deadlocks.count},
             "refused": {(limit,): count for limit, count in refused.items()},
         }
 

@@ -66,6 +66,7 @@ METRICS: Final = (
     ),
     Metric("sessions_expired", _C, (), "sessions that have lost their lease since this replica was started"),
     Metric("forced", _C, (), "locks, sessions and objects that operators have taken by force since then"),
+    Metric("deadlocks", _C, (), "deadlocks that this replica has found since then"),
     Metric("refused", _C, ("limit",), "what clients of this replica were refused since a limit was reached"),
     Metric("objects", _G, ("kind",), "locks, queues and so on that the group keeps"),
     Metric("objects_broken", _G, (), "objects in quarantine, after an error of ours"),

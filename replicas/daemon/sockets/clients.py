@@ -33,6 +33,7 @@ from dthreading.wire.messages import (
     Status,
     ToClient,
     ToReplica,
+    Waits,
     Welcome,
     Where,
 )
@@ -68,7 +69,7 @@ QUESTIONS_MAX: Final = 64
 """What an operator may ask before the first of it is answered: an answer takes as much as a frame, and one read of the
 socket may bring thousands of questions. Our own programs ask one after the other."""
 
-FROM_CLIENT: Final = frozenset({*COMMANDS, Keepalive, CloseAtEnd})
+FROM_CLIENT: Final = frozenset({*COMMANDS, Keepalive, CloseAtEnd, Waits})
 
 
 class ClientsHost(Protocol):

@@ -1,0 +1,189 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The wait-for graph, and the deadlocks in it. It reads the state, and changes nothing.
+
+Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
+it holds up (`Waits`). So there are three sorts of nodes:
+
+    a thread or task   ->  the calls that it cannot go on without
+    a parked call      ->  the threads that have to go on first, or the line that it stands in
+    a line             ->  the threads that have taken permits or tasks there
+
+A node is stuck when one of its successors is; the line of a semaphore only when all are. A deadlock is a strongly
+connected set of nodes that are stuck by themselves: who merely waits behind it is not in it.
+
+What may take long is a generator, which yields after each small step.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Generator, Iterator
+from itertools import islice
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+from dthreading.wire.messages import Wait, Waits
+from replicas.machine.state import State
+from replicas.objects.base import Blockers
+from replicas.objects.waiting import Waiter, WaitQueue
+
+__all__ = ["Graph", "Member", "Node", "blockers_of", "parked"]
+
+CHECKED_MAX: Final = 200
+"""So many nodes of a deadlock are looked at again in one go, whenever it is about to be told."""
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[None, None, T]
+Party: TypeAlias = tuple[int, int]
+"""(session, thread)."""
+Node: TypeAlias = Party | Waiter | WaitQueue
+
+
+class Member(NamedTuple):
+    """A parked call that has no timeout. They compare by age, the youngest last, alike on all replicas."""
+
+    slot: int
+    session: int
+    wait: Wait
+
+
+def parked(state: State, session: int, wait: Wait) -> Waiter | None:
+    """That call, if it still waits."""
+    known = state.sessions.get(session)
+    waiter = None if known is None else known.waits.get(wait.lane)
+    return waiter if waiter is not None and waiter.number == wait.number else None
+
+
+def blockers_of(waiter: Waiter) -> Blockers:
+    """Whom it waits for now."""
+    queue = waiter.queue
+    return Blockers() if queue is None or queue.owner.fault is not None else queue.owner.blockers(waiter)
+
+
+class Graph:
+    """Of one state, and of what clients have said at one time."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self.members: dict[Waiter, Member] = {}
+        self._calls: dict[Party, list[Waiter]] = {}
+        self._takers: dict[int, dict[Party, int]] = {}
+        """By the number of the object."""
+        self._signalling: dict[Waiter, list[Party]] = {}
+        """Who waits in that call for what it has itself, perhaps for another thread to give that back."""
+        self._edges: dict[Node, list[Node]] = {}
+        self._needs_all: dict[Node, bool] = {}
+
+    def add(self, said: Waits, slots: tuple[int, ...]) -> Steps[None]:
+        """What one client has said, and the slot in which each of these calls has parked."""
+        for wait, slot in zip(said.waits, slots, strict=False):
+            if (waiter := parked(self._state, said.session, wait)) is not None:
+                party = said.session, wait.thread
+                self.members[waiter] = Member(slot, said.session, wait)
+                self._calls.setdefault(party, []).append(waiter)
+                if wait.may_signal:
+                    self._signalling.setdefault(waiter, []).append(party)
+            yield
+        for number, thread, count in said.takers:
+            self._takers.setdefault(number, {})[said.session, thread] = count
+
+    def deadlocks(self) -> Steps[list[list[Node]]]:
+        """All that there are."""
+        nodes: list[Node] = [*self._calls]
+        for node in nodes:
+            if node not in self._edges:
+                self._edges[node] = self._successors(node)
+                nodes += self._edges[node]
+            yield
+        found = []
+        parts: list[Collection[Node]] = [self._edges]
+        while parts:
+            components = yield from self._components((yield from self._stuck(parts.pop())))
+            if len(components) == 1:
+                found += components
+            else:  # each may be stuck only because another one is
+                parts += [dict.fromkeys(component) for component in components if len(component) > 1]
+        return found
+
+    def stands(self, deadlock: Collection[Node]) -> bool:
+        """Whether it is still one: the state goes on between steps, and after them."""
+        for node in islice(deadlock, CHECKED_MAX):
+            successors = dict.fromkeys(self._successors(node))
+            if any(former in deadlock and former not in successors for former in self._edges[node]):
+                return False
+        return True
+
+    def waits_for(self, node: Node) -> Iterator[Waiter]:
+        """The next calls on each way from there."""
+        for successor in self._edges[node]:
+            yield from (successor,) if isinstance(successor, Waiter) else self.waits_for(successor)
+
+    def _successors(self, node: Node) -> list[Node]:
+        if isinstance(node, tuple):
+            return [*self._calls.get(node, ())]
+        if isinstance(node, WaitQueue):
+            return self._takers_at(node)
+        if node.queue is None or parked(self._state, node.session, self.members[node].wait) is not node:
+            return []
+        blockers = blockers_of(node)
+        others = self._takers.get(node.queue.owner.number, {}) if blockers.takers else blockers.threads
+        if any(party in others for party in self._signalling.get(node, ())):
+            return []
+        return [node.queue] if blockers.takers else [*blockers.threads]
+
+    def _takers_at(self, line: WaitQueue) -> list[Node]:
+        blockers = next(map(blockers_of, line), Blockers())
+        taken, said = blockers.takers or {}, self._takers.get(line.owner.number, {})
+        counts: Counter[int] = Counter()
+        for (session, _), count in said.items():
+            counts[session] += count
+        self._needs_all[line] = blockers.one_will_do
+        if blockers.one_will_do and counts != Counter(taken):
+            return []  # somebody has one who is not known to wait
+        return [party for party in said if party[0] in taken]
+
+    def _stuck(self, nodes: Collection[Node]) -> Steps[dict[Node, list[Node]]]:
+        """Those of them that are stuck though all others go on, each with its predecessors."""
+        before: dict[Node, list[Node]] = {}
+        left: dict[Node, int] = {}  # so many more of its successors have to go on
+        free = []
+        for node in nodes:
+            inside = [successor for successor in self._edges[node] if successor in nodes]
+            before.setdefault(node, [])
+            for successor in inside:
+                before.setdefault(successor, []).append(node)
+            left[node] = len(inside)
+            if inside and self._needs_all.get(node):
+                left[node] = int(len(inside) == len(self._edges[node]))
+            if not left[node]:
+                free.append(node)
+            yield
+        for node in free:
+            for predecessor in before.pop(node):
+                left[predecessor] -= 1
+                if not left[predecessor]:
+                    free.append(predecessor)
+            yield
+        return before
+
+    def _components(self, before: dict[Node, list[Node]]) -> Steps[list[list[Node]]]:
+        """The strongly connected ones, by Kosaraju's algorithm."""
+        finished: list[Node] = []
+        unseen = dict.fromkeys(before, True)
+        path: list[tuple[Node | None, Iterator[Node]]] = [(None, iter(before))]
+        while path:
+            node, successors = path[-1]
+            if (successor := next(successors, None)) is None:
+                path.pop()
+                finished += [] if node is None else [node]
+            elif unseen.pop(successor, False):
+                path.append((successor, iter(self._edges[successor])))
+            yield
+        components = []
+        unseen = dict.fromkeys(before, True)
+        for root in reversed(finished):
+            if unseen.pop(root, False):
+                components.append(component := [root])
+                for member in component:
+                    component += [one for one in before[member] if unseen.pop(one, False)]
+                    yield
+        return components
