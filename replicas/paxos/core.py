@@ -52,6 +52,8 @@ _COMMAND: Final = int(EntryKind.COMMAND)
 class Paxos:
     """One replica's part in the agreement. The shell's loop: step, tick and propose; then take, and do what it says."""
 
+    has_peers = True
+
     def __init__(
         self,
         *,

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.groups import descends
 from replicas.machine.core import Machine
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 
 __all__ = ["GIVEN_UP", "LATER", "MET_MAX", "REMOVED", "Acquaintance", "Objection", "given_up", "removed"]
 
@@ -45,7 +45,7 @@ class Acquaintance:
 
     """
 
-    def __init__(self, paxos: Paxos, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
+    def __init__(self, paxos: Consensus, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
         self._paxos = paxos
         self._met = dict(seeds)
         self._seen = -1
@@ -87,6 +87,8 @@ class Acquaintance:
 
     def links(self, machine: Machine) -> dict[int, str]:
         """The addresses of all others that this replica is to be linked with."""
+        if not self._paxos.has_peers:
+            return {}
         roster = machine.roster
         links = {newcomer.id: newcomer.address for newcomer in roster.newcomers.values()}
         links |= {member.id: member.address for member in self._paxos.configuration.members}

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from replicas.machine.audit import FORM, HEAD, PIECE, Inventory, Round, digests
 from replicas.machine.commands import Audit, codec
 from replicas.machine.core import Machine
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.replica.messages import Account
 from replicas.replica.output import ReplicaOutput
 
@@ -119,7 +119,7 @@ class Auditing:
 
     """
 
-    def __init__(self, paxos: Paxos, audit_ms: int, now_ms: int) -> None:
+    def __init__(self, paxos: Consensus, audit_ms: int, now_ms: int) -> None:
         self.doubted = False
         """Whether this replica is known to be wrong: it must serve nobody."""
         self._doubt = ""  # what is to be said of it at the end

@@ -13,7 +13,7 @@ from typing import Final
 
 from replicas.machine.core import Machine
 from replicas.machine.roster import Newcomer
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.paxos.values import Member
 from replicas.replica.messages import Learning
 
@@ -87,7 +87,7 @@ def _left(missing: int, rate: int) -> str:
 class Changing:
     """One leader's time of changing members. Made anew with each leadership; all that lasts is in the log."""
 
-    def __init__(self, paxos: Paxos, machine: Machine, now_ms: int) -> None:
+    def __init__(self, paxos: Consensus, machine: Machine, now_ms: int) -> None:
         self._paxos = paxos
         self._machine = machine
         self._since_ms = now_ms

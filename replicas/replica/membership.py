@@ -14,7 +14,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
 from replicas.machine.core import Machine
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.paxos.types import Configuration, Entry, EntryKind, Role
 from replicas.replica import defining
 from replicas.replica.acquaintance import Acquaintance
@@ -49,7 +49,7 @@ class Membership:
 
     def __init__(
         self,
-        paxos: Paxos,
+        paxos: Consensus,
         machine: Machine,
         genesis: Configuration,
         seeds: tuple[tuple[int, str], ...],
@@ -108,9 +108,10 @@ class Membership:
             output.to_clients.append((connection, wire.Answer(query.number, value)))
             return
         leader = self._paxos.leader
-        if leader is None or leader == self._paxos.replica:
+        if leader is None or leader == self._paxos.replica or not self._paxos.has_peers:
             servers = [member.address for member in self._paxos.configuration.members]
-            answer = {**wait("the group has no leader at the moment"), "servers": servers, "elsewhere": True}
+            why = "another replica leads" if self._paxos.follows and leader else "the group has no leader at the moment"
+            answer = {**wait(why), "servers": servers, "elsewhere": True}
             output.to_clients.append((connection, wire.Answer(query.number, answer)))
             return
         self._number += 1

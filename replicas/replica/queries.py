@@ -15,7 +15,7 @@ from replicas.machine.sessions import Session
 from replicas.machine.sight import SHOWN_MAX
 from replicas.objects.base import Replicated
 from replicas.objects.limits import MACHINE_VERSION
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.paxos.types import Role
 from replicas.replica.ages import Ages
 from replicas.replica.hosting import Hosting
@@ -47,12 +47,12 @@ def loss_of(session: Session, had: Sequence[Replicated]) -> Loss:
     return Loss("expired", text + (f": it held {' and '.join(named)}" if named else ""), session.namespace)
 
 
-def role_of(paxos: Paxos) -> str:
+def role_of(paxos: Consensus) -> str:
     """What it is, for people."""
     return _ROLES.get(paxos.role, "follower")
 
 
-def status(paxos: Paxos, machine: Machine, hosting: Hosting, snapshot_slot: int) -> dict[str, Any]:
+def status(paxos: Consensus, machine: Machine, hosting: Hosting, snapshot_slot: int) -> dict[str, Any]:
     """What `dthreading status` shows of a replica, besides what only its shell knows."""
     return {
         "replica": paxos.replica,

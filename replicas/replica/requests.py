@@ -14,7 +14,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.limits import NAME_BYTES_MAX, OP_BYTES_MAX
 from replicas.machine import commands
 from replicas.machine.core import Machine
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.paxos.values import Configuration
 from replicas.replica.acquaintance import removed
 from replicas.replica.admission import Admission
@@ -69,7 +69,7 @@ class Requests:
 
     def __init__(
         self,
-        paxos: Paxos,
+        paxos: Consensus,
         machine: Machine,
         changing: Changing,
         genesis: Configuration,
@@ -90,6 +90,11 @@ class Requests:
 
         """
         match question.removeprefix(PREFIX), arguments:
+            case "add" | "replace" | "join" | "remove", _ if not self._paxos.has_peers:
+                answer = refuse(
+                    "a database keeps this group's log, and its members are the servers that run: start one with the"
+                    " same --database, or stop one"
+                )
             case "add" | "replace" | "join", words if (longest := _longest(words)) > NAME_BYTES_MAX:
                 answer = refuse(f"a word of {longest} characters: NAME_BYTES_MAX = {NAME_BYTES_MAX} are the most")
             case "list", ():

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from replicas.machine.core import Machine
 from replicas.machine.snapshot import SnapshotWriter
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.replica.messages import PeerMessage, SnapshotPart, SnapshotRequest
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk, SnapshotWork
 
@@ -73,7 +73,7 @@ class Cutting:
         self._writing = None
         self._entries = self._bytes = 0
 
-    def work(self, machine: Machine, paxos: Paxos) -> list[SnapshotWork]:
+    def work(self, machine: Machine, paxos: Consensus) -> list[SnapshotWork]:
         """The slice of this turn, if one is due. `machine` has applied all that `paxos` has handed out."""
         if self._writing is not None:
             return self._slice(self._writing)

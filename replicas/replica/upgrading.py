@@ -14,7 +14,7 @@ from replicas.machine import commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.replica.messages import Ask
 from replicas.replica.output import ReplicaOutput
 
@@ -45,7 +45,7 @@ def needs_the_newest(message: ToReplica) -> bool:
 class Upgrading:
     """One replica's part in it."""
 
-    def __init__(self, paxos: Paxos, submit: Callable[[bytes], None]) -> None:
+    def __init__(self, paxos: Consensus, submit: Callable[[bytes], None]) -> None:
         self._paxos = paxos
         self._submit = submit
         self._heard: dict[int, int] = {}
@@ -56,7 +56,11 @@ class Upgrading:
 
     def heard(self, source: int, ask: Ask) -> None:
         """Another replica says what it knows."""
-        if ask.arguments == (MACHINE_VERSION,):
+        self.knows(source, *ask.arguments)
+
+    def knows(self, source: int, *version: object) -> None:
+        """That is the newest version of that replica."""
+        if version == (MACHINE_VERSION,):
             self._heard[source] = self._now_ms
 
     def missing(self, machine: Machine) -> list[int]:
