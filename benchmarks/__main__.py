@@ -28,6 +28,7 @@ NAMES = (
     "idle",
     "page",
     "encrypted",
+    "database",
     "distance",
     "failover",
     "moments",

@@ -35,6 +35,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not hear {{ $value }} of the members"
+      - alert: DthreadingDatabaseAway
+        expr: dthreading_worries{kind="database_away"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its database: `dthreading status` says why"
       - alert: DthreadingDiskLost
         expr: dthreading_worries{kind="disk_lost"} > 0
         for: 30s
@@ -130,6 +136,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "programs have lost their lease, and what they held"
+      - alert: DthreadingDatabaseLostEntries
+        expr: increase(dthreading_database_renewed_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the database may have lost the end of the log: all sessions were ended, and the last calls may be undone"
       - alert: DthreadingLimitReached
         expr: increase(dthreading_refused_total[5m]) > 0
         labels: {severity: warning}

@@ -115,7 +115,11 @@ def _offline(chosen: Options) -> int:
             place = (chosen.recover, chosen.data_dir, str(chosen.address))
             offline.recover_unsafe(*place, sure=sure, say=say, answers=offline.answers)
         if chosen.restore is not None:
-            restoring.restore(chosen.restore, chosen.data_dir, str(chosen.address), say)
+            restoring.restore(chosen.restore, chosen.data_dir, str(chosen.address), say, chosen.database)
+        if chosen.print_schema:
+            from replicas.daemon.database.tables import SCHEMA  # noqa: PLC0415
+
+            say(SCHEMA.rstrip())
     except OSError as error:  # a place that its user may not enter, say
         return _refuse(f"{error.filename}: {error.strerror}" if error.filename else str(error))
     return ExitCode.STOPPED

@@ -23,6 +23,7 @@ PURE = (
     "replicas/objects/",
     "replicas/machine/",
     "replicas/replica/",
+    "replicas/database/",
     "dthreading/session/",
 )
 
@@ -59,12 +60,13 @@ ARROWS: dict[str, tuple[str, ...]] = {
         "dthreading.wire",
         "dthreading.errors",
     ),
+    "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire"),
     "replicas.storage": ("replicas.storage", "replicas.paxos", "dthreading.wire", "dthreading.errors"),
     "replicas.naming": ("replicas.naming", "dthreading.wire"),  # a process that a replica tells what it knows
     "replicas.daemon": (
         "=replicas", "replicas.daemon", "replicas.naming.view", "replicas.replica", "replicas.machine",
         "replicas.objects.limits", "replicas.classes.messages", "replicas.paxos", "replicas.storage",
-        "dthreading.wire", "dthreading.errors",
+        "replicas.database", "dthreading.wire", "dthreading.errors",
     ),
     "replicas": ("replicas", "dthreading.wire", "dthreading.errors"),
     "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it

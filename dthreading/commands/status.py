@@ -7,7 +7,7 @@ import argparse
 import time
 from typing import Any, Final
 
-from dthreading.commands.output import complain, harmless, print_json, print_table
+from dthreading.commands.output import complain, harmless, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.commands.worries import ids_of, is_stray, worries
 from dthreading.commands.zones import crowded
@@ -38,6 +38,10 @@ def _run(arguments: argparse.Namespace) -> int:
     columns = STATUS_COLUMNS + _rare_columns(answers)
     ids = ids_of(answers)
     print_table(columns, (_status_row(answer, columns, ids) for answer in answers))
+    keepers = [answer for answer in answers if answer.get("role") == "leader" and "database" in answer]
+    for answer in keepers:
+        waits = "wait for a standby" if answer["database_synchronous"] else "wait for no standby"
+        say(harmless(f"the log is in the database {answer['database']}, whose commits {waits}"))
     for trouble in troubles:
         complain(trouble)
     if why := crowded(answers):
@@ -79,7 +83,7 @@ def _status_row(answer: dict[str, Any], columns: tuple[str, ...], ids: dict[str,
         **answer,
         "group": answer["cluster"] or "-",
         "role": role if is_stray(answer) else answer["role"],
-        "disk": disk,
+        "disk": "database" if "database" in answer else disk,
         "free": "-" if answer.get("disk_free") is None else _size(answer["disk_free"]),
         "zone": answer.get("zone") or "-",
         "version": _version(answer),

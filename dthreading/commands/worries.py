@@ -55,7 +55,12 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
             elif worry.about[1] not in absent:
                 texts.append(worry.text)
     yield from dict.fromkeys(texts)
-    yield from (_of_stray(answer, group, unnamed) for answer in answers if is_stray(answer))
+    how = (
+        "with the same --database"
+        if any("database" in answer for answer in formed)
+        else "on an empty directory with --join"
+    )
+    yield from (_of_stray(answer, group, unnamed, how) for answer in answers if is_stray(answer))
 
 
 def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:
@@ -108,7 +113,7 @@ def is_stray(answer: dict[str, Any]) -> bool:
     return answer.get("member") is False and answer.get("role") not in {"newcomer", "joining"}
 
 
-def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str]) -> str:
+def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str], how: str) -> str:
     server = answer.get("asked", answer["address"])
     others = answer.get("cluster", "")
     if descends(group, others) and not answer["leader"]:
@@ -127,7 +132,7 @@ def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str]) -> str:
         return (
             f"{server} {why}. {' and '.join(unnamed)} {verb}: name {'that' if verb == 'is' else 'those'} in its place"
         )
-    return f"{server} {why}. Take it out of the list of servers, or start it on an empty directory with --join"
+    return f"{server} {why}. Take it out of the list of servers, or start it {how}"
 
 
 def _of_lists(answers: list[dict[str, Any]]) -> Iterator[str]:

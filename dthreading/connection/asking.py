@@ -19,6 +19,7 @@ from dthreading.wire.messages import (
     Answer,
     BoundChallenge,
     Challenge,
+    Leader,
     Message,
     MoveOn,
     Query,
@@ -56,10 +57,13 @@ def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> An
 
     """
     trouble: Exception | None = None
-    for server in resolve.each(settings.servers or (embedded.server_name(),)):
+    servers = list(resolve.each(settings.servers or (embedded.server_name(),)))
+    for at, server in enumerate(servers, 1):
         try:
             return ask_server(settings, server, question, arguments)
         except (OSError, DThreadingError) as error:
+            if isinstance(error, _Elsewhere) and error.leader and error.leader not in servers[:at]:
+                servers.insert(at, error.leader)
             if not isinstance(trouble, FINAL):  # another program may have the port of one
                 trouble = error
     if isinstance(trouble, FINAL):
@@ -167,6 +171,14 @@ def _talk(
         yield talk, talk.hear(Welcome)
 
 
+class _Elsewhere(ConnectionError):
+    """Only the leader can answer, and this replica cannot pass the question on: a database keeps their log."""
+
+    def __init__(self, server: str, leader: str) -> None:
+        super().__init__(f"{server} does not lead")
+        self.leader = leader
+
+
 class _Talk:
     """Messages over a blocking socket."""
 
@@ -205,6 +217,8 @@ class _Talk:
             message = self._next()
         if isinstance(message, Rejected):
             raise refusal(message, self._name)
+        if isinstance(message, Leader):
+            raise _Elsewhere(self._name, message.address)
         return message
 
     def _next(self) -> Message:

@@ -39,6 +39,7 @@ class Kind(StrEnum):
     NO_GROUP = auto()
     NO_LEADER = auto()
     MEMBER_SILENT = auto()
+    DATABASE_AWAY = auto()
     DISK_LOST = auto()
     TWO_GROUPS = auto()
     DIRECTORY_GONE = auto()
@@ -105,7 +106,10 @@ def _of_group(status: dict[str, Any]) -> Iterator[Worry]:
             " is lost (`dthreading members replace`)"
         )
         yield Worry(Kind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
-    if status["leader"] is None and status["role"] != "newcomer":
+    if trouble := status.get("database_trouble"):
+        text = f"{address} cannot use the database {status['database']}, and decides nothing meanwhile: {trouble}"
+        yield Worry(Kind.DATABASE_AWAY, text, f"{address} has its database again")
+    elif status["leader"] is None and status["role"] != "newcomer":
         text = f"{address} hears no leader: {_why_leaderless(status)}"
         yield Worry(Kind.NO_LEADER, text, f"{address} hears a leader again")
     group, replica = status.get("sought") or (status["cluster"], 0)
@@ -119,6 +123,8 @@ def _of_group(status: dict[str, Any]) -> Iterator[Worry]:
 
 
 def _why_leaderless(status: dict[str, Any]) -> str:
+    if "database" in status:
+        return "after a failover of the database the last one is awaited for some seconds, since it knows most"
     if "in_reach" not in status:
         return "without a majority of the members nothing is decided"
     there, members = status["in_reach"], len(status["servers"])

@@ -17,7 +17,7 @@ __all__ = ["Outages"]
 MOMENT_MS: Final = 3000
 """What is over sooner is not told: several elections' worth, and a restart on an idle machine."""
 
-PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT)
+PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABASE_AWAY)
 """Those that are given that moment, since every start has them."""
 
 

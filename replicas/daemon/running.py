@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import random
 import signal
 import sys
 import time
@@ -33,8 +32,6 @@ from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import listening
 from replicas.daemon.sockets.credentials import Credentials, credentials
 from replicas.machine.core import Machine
-from replicas.paxos.core import Paxos
-from replicas.paxos.types import Timing
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import Formation
@@ -43,10 +40,9 @@ from replicas.storage import MemoryStorage, Storage
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from replicas.daemon.settings.options import Options
-    from replicas.paxos.types import Configuration
 
 __all__ = ["run"]
 
@@ -80,11 +76,18 @@ def run(options: Options) -> ExitCode:
             address = listening.known_address(options, socket_)
             options = replace(options, address=address, cluster=(address,))
         guards = credentials(options)
-        begins = beginning(options, storage, now_ms())
+        begins: Formation | Admission | None
+        make: Callable[..., Daemon]
+        if options.database:
+            from replicas.daemon.database.serving import enter  # noqa: PLC0415 - an extra
+
+            begins, make = enter(options, storage)
+        else:
+            begins, make = beginning(options, storage, now_ms()), EmbeddedDaemon if options.embedded else Daemon
         most = listening.raise_descriptor_limit(options.connections_max)
         service = _Service(options, storage, guards, most, begins)
         with asyncio.Runner(loop_factory=Loop) as runner:
-            runner.run(service.serve(socket_))
+            runner.run(service.serve(socket_, make))
     if service.end is not None:
         raise service.end
     log.info("stopped")
@@ -140,13 +143,12 @@ class _Service:
         self._stop = asyncio.Event()
         self._hurry = asyncio.Event()
 
-    async def serve(self, listening_socket: socket.socket) -> None:
+    async def serve(self, listening_socket: socket.socket, make: Callable[..., Daemon]) -> None:
         """Serve until stopped."""
         options = self._options
         loop = asyncio.get_running_loop()
         assert isinstance(loop, Loop)
         loop.set_exception_handler(self._crashed)
-        make = EmbeddedDaemon if options.embedded else Daemon
         daemon = make(options, self._storage, self._guards, self._connections_max, self._begins, self, loop)
         self._daemon = daemon
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -219,6 +221,8 @@ class _Service:
         options, daemon = self._options, self._daemon
         assert daemon is not None
         where = "in memory only" if options.memory else f"durable in {options.data_dir}"
+        if database := daemon.about_database().get("database"):
+            where = f"durable in the database {database}"
         of = len(options.cluster) if daemon.core is None else len(daemon.core.servers)
         who = f"replica {daemon.replica}{' of' if daemon.replica <= of else ', one of'} {of}"
         line = f"dthreading-server ready: {who} at {options.address}, {where}"
@@ -233,16 +237,8 @@ class _Service:
 
     def core(self, admission: Admission) -> Replica:
         open_journal(replica=admission.replica, level=self._options.log_level, as_json=self._options.log_json)
-        paxos = Paxos(
-            replica=admission.replica,
-            configuration=admission.genesis,
-            durable=self._storage.recovered.durable,
-            timing=Timing(heartbeat_ms=self._options.heartbeat_ms, election_ms=self._options.election_ms),
-            luck=random.SystemRandom().random,
-            now_ms=now_ms(),
-        )
-        if paxos.configuration.ids == (paxos.replica,):  # alone, it may have been moved
-            paxos.configuration = _moved(paxos.configuration, str(self._options.address))
+        assert self._daemon is not None
+        paxos = self._daemon.consensus(admission)
         core = Replica(
             paxos=paxos,
             machine=self._machine or Machine(admission.genesis),
@@ -280,8 +276,3 @@ class _Service:
             self._daemon.stop_dead()
         log.error("an error of ours ends this replica: %s", context.get("message"), exc_info=error)
         self.ended(ExitCode.FAILED, f"an error of ours ends this replica; its log has the details: {error!r}")
-
-
-def _moved(configuration: Configuration, address: str) -> Configuration:
-    (member,) = configuration.members
-    return configuration._replace(members=(member._replace(address=address),))

@@ -32,7 +32,7 @@ def status(options: Options, storage: Storage | MemoryStorage, core: Replica | N
         "version": __version__,
         "shows": True,  # it knows the questions of the page
         "serves_page": options.page is not None,
-        "durable": not options.memory,
+        "durable": bool(options.database) or not options.memory,
         "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),
         "log_bytes": storage.log_bytes,
     }

@@ -121,6 +121,7 @@ class Watching:
             "linked": [replica for replica in daemon.peers.linked if replica not in daemon.peers.refusing],
             "silent": list(self.silent().items()),
             "sought": daemon.sought,
+            **daemon.about_database(),
             "certificate_ends": None if ends_s == float("inf") else ends_s,
         }
         if core is None:
@@ -137,7 +138,7 @@ class Watching:
     def silent(self) -> dict[int, str]:
         """The members that this one does not hear, and their addresses."""
         core, peers = self._daemon.core, self._daemon.peers
-        if core is None or core.paxos.role is Role.LEARNER:
+        if core is None or core.paxos.role is Role.LEARNER or not core.paxos.has_peers:
             return {}
         paxos = core.paxos
         # A process that was stopped keeps its connections. But all answer their leader, and while there is none, all

@@ -99,7 +99,7 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         source = values["secret_file"]
     if source is not None or "tls_cert" not in values:
         values["secret_file"] = SECRET
-    if not values.get("memory"):
+    if not values.get("memory") and "database" not in values:
         values.setdefault("data_dir", DATA)
     chosen = service.parsed(values)
     _check(chosen, values, root)

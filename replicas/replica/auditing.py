@@ -133,7 +133,7 @@ class Auditing:
         self._notices: list[str] = []
         self._now_ms = now_ms
         self._paxos = paxos
-        self._audit_ms = audit_ms
+        self._audit_ms = audit_ms if paxos.has_peers else 0
         self._round = Round()
         self._next_ms = now_ms + audit_ms
         self._last = 0  # the slot of the newest audit

@@ -21,7 +21,7 @@ from replicas.machine.core import Machine
 from replicas.machine.wait_graph import Graph, Node, blockers_of, parked
 from replicas.objects.base import Replicated
 from replicas.objects.waiting import Waiter, WaitQueue
-from replicas.paxos.core import Paxos
+from replicas.paxos.door import Consensus
 from replicas.replica.hosting import Hosting
 from replicas.replica.messages import Blocked
 from replicas.replica.output import ReplicaOutput
@@ -63,7 +63,7 @@ class Deadlocks:
 
     """
 
-    def __init__(self, paxos: Paxos, hosting: Hosting, rights: Mapping[int, Rights]) -> None:
+    def __init__(self, paxos: Consensus, hosting: Hosting, rights: Mapping[int, Rights]) -> None:
         self._paxos = paxos
         self._hosting = hosting
         self._rights = rights

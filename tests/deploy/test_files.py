@@ -12,8 +12,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import kubernetes_validate
 import pytest
+import yaml
 
+from replicas.daemon.settings import options
 from replicas.installing.service import Service
 from tests.deploy.installed import service_of
 from tests.server.cluster import ROOT, Cluster
@@ -84,3 +87,17 @@ def test_what_needs_a_person_is_not_restarted() -> None:
     codes = re.findall(r"^\| (\d) \| ", table, re.MULTILINE)
     needing = [code for code in codes if code not in {"0", "1", "2"}]
     assert service_of(UNIT)["RestartPreventExitStatus"].split() == needing
+
+
+def test_the_deployment_is_valid_and_its_server_takes_its_words(tmp_path: Path) -> None:
+    *_, deployment = documents = list(yaml.safe_load_all((ROOT / "deploy" / "deployment.yaml").read_text()))
+    for document in documents:
+        kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
+    (tmp_path / "server.toml").write_text('database = "postgresql://locks:word@db/locks"')
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    words = [
+        word.replace("/etc/dthreading", str(tmp_path)).replace("$(POD_IP)", "10.0.0.1") for word in container["args"]
+    ]
+    chosen = options.parse(words, {})
+    assert (str(chosen.address), str(chosen.listen)) == ("10.0.0.1:7450", "0.0.0.0:7450")
+    assert chosen.database

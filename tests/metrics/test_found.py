@@ -247,7 +247,7 @@ STORIES = (
 
 
 def test_what_goes_wrong_is_found_from_the_metrics_alone(group: Watched) -> None:
-    """And each metric is served with its own labels, but for the one that takes certificates of one's own."""
+    """And each metric is served with its own labels, but for those that take certificates, or a database."""
     for story in STORIES:
         story(group)
     missing = []
@@ -256,4 +256,5 @@ def test_what_goes_wrong_is_found_from_the_metrics_alone(group: Watched) -> None
         labels = {frozenset(name for name, _ in series) for name in names for series in group.seen.get(name, ())}
         if labels != {frozenset({*metric.labels, "instance"})}:
             missing.append((metric.name, labels))
-    assert [name for name, _ in missing] == ["certificate_ends_timestamp_seconds"], missing
+    others = [name for name, _ in missing if not name.startswith("database_")]
+    assert others == ["certificate_ends_timestamp_seconds"], missing

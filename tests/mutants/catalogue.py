@@ -36,6 +36,7 @@ SIMULATIONS: Final = {
     "coroutines": ("coroutines",),
     "read_write": ("read-write",),
     "deadlocks": ("deadlocks",),
+    "database": ("database",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no world has name servers

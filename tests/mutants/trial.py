@@ -115,6 +115,12 @@ def _deadlocks() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.DEADLOCKS)
 
 
+def _database() -> Callable[[int], Any]:
+    """Those whose log a database keeps."""
+    running = importlib.import_module("tests.sim.running")
+    return lambda seed: running.run_group(seed, running.DATABASE)
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.sim.directory").Directory
     return lambda seed: directory(seed).run()
@@ -129,6 +135,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "guests": _guests,
     "programs": _programs,
     "coroutines": _coroutines,
+    "database": _database,
     "read-write": _read_write,
     "deadlocks": _deadlocks,
 }

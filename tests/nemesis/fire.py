@@ -21,7 +21,7 @@ from typing import Any, Final
 from dthreading.objects import ready
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Host, MachineGroup
-from dthreading.testing.nemesis import Nemesis
+from dthreading.testing.nemesis import Nemesis, Striker
 from tests.nemesis.judging import Judgement, judge
 
 LEASE_S: Final = 3.0
@@ -116,8 +116,7 @@ class Fire:
 
     def run(self, seconds: float) -> Judgement:
         """Lets it burn for so long, and judges."""
-        kind = MachineGroup if self.machines else Group
-        with kind(self.size, directory=self.folder / "group") as self.group:
+        with self.make_group() as self.group:
             self.clients = [Client(self, self.machine(f"c{number}")) for number in range(1, CLIENTS + 1)]
             self.group.wait_until_ready()
             self.bring_classes()
@@ -130,6 +129,12 @@ class Fire:
         self.judgement = judge(self.folder)
         self.judgement.faults += left
         return self.judgement
+
+    def make_group(self) -> Group:
+        return (MachineGroup if self.machines else Group)(self.size, directory=self.folder / "group")
+
+    def make_nemesis(self) -> Striker:
+        return Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
 
     def machine(self, name: str) -> Host | Here:
         """For a client."""
@@ -146,8 +151,7 @@ class Fire:
         """The group is struck by its nemesis, and the clients by another hand."""
         luck = random.Random(self.seed)
         ends = time.monotonic() + seconds
-        nemesis = Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
-        with nemesis:
+        with self.make_nemesis() as nemesis:
             while (left := ends - time.monotonic()) > 0:
                 time.sleep(min(left, luck.random() * LEASE_S))
                 self.strike(luck.choice(self.clients), luck)

@@ -105,6 +105,8 @@ class Plan(NamedTuple):
     """And those are of asyncio (see coroutines_world.py)."""
     deadlocks: bool = False
     """Or they deadlock (see deadlocks_world.py)."""
+    database: bool = False
+    """A database keeps the log (see database_world.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """The same world with less in it."""

@@ -38,7 +38,9 @@ def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.replay", description=__doc__)
-    parser.add_argument("what", choices=("group", "programs", "coroutines", "read-write", "deadlocks", "consensus"))
+    parser.add_argument(
+        "what", choices=("group", "programs", "coroutines", "read-write", "deadlocks", "database", "consensus")
+    )
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
     parser.add_argument("--clients", type=int)
@@ -90,6 +92,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
         coroutines=options.what == "coroutines",
         read_write=options.what == "read-write",
         deadlocks=options.what == "deadlocks",
+        database=options.what == "database",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

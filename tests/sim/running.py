@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.sim import coroutines_world, deadlocks_world, mishaps, read_write_world, wishes, workloads
+from tests.sim import coroutines_world, database_world, deadlocks_world, mishaps, read_write_world, wishes, workloads
 from tests.sim.classes import VERSIONS
 from tests.sim.classes_world import ClassesWorld
 from tests.sim.guarded_world import GuardedWorld
@@ -45,9 +45,13 @@ class Options(NamedTuple):
     """The same for those with a ReadWriteLock."""
     deadlocks: bool = False
     """And for those that deadlock."""
+    database: bool = False
+    """The same for worlds whose log a database keeps."""
 
     def plan(self, seed: int) -> Plan:
         """The world of a seed."""
+        if self.database:
+            return database_world.plan_of(seed).without(self.without)
         if self.read_write:
             return read_write_world.plan_of(seed).without(self.without)
         if self.deadlocks:
@@ -67,9 +71,8 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this world again."""
-        what = next(
-            (kind for kind in ("read_write", "deadlocks", "coroutines", "programs") if getattr(self, kind)), "group"
-        )
+        kinds = ("read_write", "deadlocks", "database", "coroutines", "programs")
+        what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
@@ -82,12 +85,15 @@ class Options(NamedTuple):
 DRAWN = Options()
 PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
+DATABASE = Options(database=True)
 READ_WRITE = Options(read_write=True)
 DEADLOCKS = Options(deadlocks=True)
 
 
 def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
     """The world of that plan, of the kind that it needs."""
+    if plan.database:
+        return database_world.DatabaseWorld(plan, story)
     if plan.read_write:
         return read_write_world.ReadWriteWorld(plan, story)
     if plan.deadlocks:

@@ -111,6 +111,8 @@ class Terms:
     secret_file: Path
     formed_with: str = ""
     """The addresses of the first members."""
+    database: str = ""
+    """Where the log is kept, if not by the replicas."""
 
 
 class Replica:
@@ -160,9 +162,7 @@ class Replica:
         with self.site.listening() as listening, self.log_file.open("a") as log:
             words = [sys.executable, "-m", self.program]
             words += ["--listen", self.address] if listening is None else ["--listen-fd", str(listening.fileno())]
-            words += ["--join", self.joins] if self.joins else []
-            words += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
-            words += ["--memory"] if terms.memory else ["--data-dir", str(self.data)]
+            words += ["--database", terms.database] if terms.database else self._keeping()
             words += ["--secret-file", str(terms.secret_file)] if terms.has_secret else []
             self.process = self.site.start(
                 terms.keeper,
@@ -178,6 +178,13 @@ class Replica:
         if wait:
             self.wait_ready()
         return self
+
+    def _keeping(self) -> list[str]:
+        """With whom it keeps the log, and where."""
+        terms = self.terms
+        words = ["--join", self.joins] if self.joins else []
+        words += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
+        return words + (["--memory"] if terms.memory else ["--data-dir", str(self.data)])
 
     def wait_ready(self) -> None:
         """Until it has said so: it listens and, where it joins a group, is a member."""

@@ -8,8 +8,10 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.groups import descendant
+from dthreading.wire.messages import Close
 from replicas.daemon.disk.opening import ending_with_storage
 from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.machine import commands
 from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member
 from replicas.paxos.values import encode_configuration
 from replicas.replica.admission import Admission
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
     from replicas.machine.core import Machine
 
-__all__ = ["check_new", "fence_floor", "make_group", "tell_next"]
+__all__ = ["begin_anew", "check_new", "end_sessions", "fence_floor", "make_group", "tell_next"]
 
 FENCES_PER_S: Final = 100_000
 """More grants than a group gives in a second. A new group's fences go on above as many for each second since 1970. So
@@ -57,6 +59,27 @@ def check_new(new: Path) -> None:
         raise CannotGoOn(ExitCode.REFUSED, f"{new} is not empty: name a directory that is, for the new group")
 
 
+def end_sessions(machine: Machine) -> None:
+    """All of them, as if their leases had run out."""
+    for session in list(machine.sessions):
+        value = commands.codec.encode(Close(session))
+        machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), value))
+
+
+def begin_anew(
+    machine: Machine, group: str, members: tuple[Member, ...], fence: int, promised: Ballot = NO_BALLOT
+) -> SnapshotHeader:
+    """The state is that of this group from now on, with slots and fences far from here. What its snapshot is of."""
+    configuration = Configuration(group, machine.configuration_epoch + 1, members, machine.settings_above(fence))
+    value = encode_configuration(configuration)
+    machine.applied += SLOT_LEAP
+    machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.CONFIGURATION), value))
+    for newcomer in list(machine.roster.newcomers):
+        machine.roster.dismiss(newcomer)
+    promised = max(promised, Ballot(*machine.ballot_in_force))
+    return SnapshotHeader(machine.applied, configuration, 0, machine.digest, promised)
+
+
 def make_group(
     machine: Machine, former: str, fence: int, new: Path, address: str, promised: Ballot = NO_BALLOT
 ) -> None:
@@ -75,19 +98,8 @@ def make_group(
     check_new(new)
     incarnation = os.urandom(16)
     replica = machine.roster.top + 1
-    configuration = Configuration(
-        descendant(former, secrets.token_hex(8)),
-        machine.configuration_epoch + 1,
-        (Member(replica, address, incarnation),),
-        machine.settings_above(fence),
-    )
-    value = encode_configuration(configuration)
-    machine.applied += SLOT_LEAP
-    machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.CONFIGURATION), value))
-    for newcomer in list(machine.roster.newcomers):
-        machine.roster.dismiss(newcomer)
-    promised = max(promised, Ballot(*machine.ballot_in_force))
-    header = SnapshotHeader(machine.applied, configuration, 0, machine.digest, promised)
+    group = descendant(former, secrets.token_hex(8))
+    header = begin_anew(machine, group, (Member(replica, address, incarnation),), fence, promised)
     with ending_with_storage():
         storage = Storage.open(Directory(new))
         try:
@@ -97,7 +109,7 @@ def make_group(
             while part := contents.step(PART_BYTES):
                 writer.write(part)
             writer.finish()
-            storage.form(Admission(replica, configuration, ()).encode())
+            storage.form(Admission(replica, header.configuration, ()).encode())
         finally:
             storage.close()
 

@@ -13,12 +13,9 @@ from typing import TYPE_CHECKING
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.backups import Backup
-from dthreading.wire.messages import Close
-from replicas.daemon.disk.founding import check_new, fence_floor, make_group, tell_next
+from replicas.daemon.disk.founding import check_new, end_sessions, fence_floor, make_group, tell_next
 from replicas.daemon.exits import CannotGoOn, ExitCode
-from replicas.machine import commands
 from replicas.machine.core import Machine
-from replicas.paxos.types import NO_BALLOT, Entry, EntryKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["restore"]
 
 
-def restore(path: Path, new: Path, address: str, say: Callable[[str], object]) -> None:
+def restore(path: Path, new: Path, address: str, say: Callable[[str], object], database: str = "") -> None:
     """Makes the directory of the new group's first member, and says what to do next.
 
     Args:
@@ -35,12 +32,14 @@ def restore(path: Path, new: Path, address: str, say: Callable[[str], object]) -
         new: where the directory is made; must be empty or not there.
         address: where the new replica will listen.
         say: tells what was done.
+        database: where the group is made instead, if that is given.
 
     Raises:
         CannotGoOn: the file is no backup or damaged, or the directory cannot be used; the text says which.
 
     """
-    check_new(new)
+    if not database:
+        check_new(new)
     now_s = int(time.time())
     gc.disable()  # all that is made here stays until the end
     try:
@@ -55,15 +54,22 @@ def restore(path: Path, new: Path, address: str, say: Callable[[str], object]) -
         raise CannotGoOn(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
     slot, holders = machine.applied, sum(bool(session.stakes) for session in machine.sessions.values())
     ended = len(machine.sessions)
-    for session in list(machine.sessions):
-        value = commands.codec.encode(Close(session))
-        machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), value))
+    end_sessions(machine)
     fence = fence_floor(machine.fence, max(now_s, backup.time_s))
-    make_group(machine, backup.group, fence, new, address)
+    if database:
+        from replicas.daemon.database import keeping  # noqa: PLC0415 - an extra
+
+        database = keeping.restore(database, machine, backup.group, fence)
+    else:
+        make_group(machine, backup.group, fence, new, address)
     made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.time_s))
     say(f"{path} is a backup of the group {backup.group}, made on {made} at slot {slot}")
     say(f"restored: {len(machine.registry.objects)} objects")
     say(f"ended: {ended} sessions, of which {holders} held something, which is free now")
     say(f"fences go on above {fence}, so what checks them is safe from former holders")
-    say(f"{new} holds a new group of one. Start it:")
-    tell_next(say, new, address)
+    if database:
+        say(f"{database} holds a new group: start its servers with the same --database. Programs of the old group go")
+        say("on with the new one where they find it at an address that they know.")
+    else:
+        say(f"{new} holds a new group of one. Start it:")
+        tell_next(say, new, address)

@@ -8,7 +8,7 @@ knows already what it is. The layer below server.py.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from replicas.daemon.entering.join_request import JoinRequest
 from replicas.daemon.entering.joining import Joining
@@ -16,6 +16,7 @@ from replicas.daemon.exits import ExitCode
 from replicas.daemon.journal import log
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.peers import Introduction, Peers
+from replicas.paxos.core import Paxos
 from replicas.replica.acquaintance import GIVEN_UP, LATER, Objection, given_up
 from replicas.replica.admission import Admission
 from replicas.replica.formation import Formation, Phase, data_gone
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
+    from replicas.paxos.door import Consensus
     from replicas.paxos.types import Configuration
     from replicas.replica.core import Replica
     from replicas.replica.messages import PeerMessage
@@ -128,6 +130,26 @@ class Entrance(ABC):
         if self.options.join:
             self.join_request = self._make_join_request()
             self.join_request.start()
+
+    def consensus(self, admission: Admission) -> Consensus:
+        """What orders the log of this replica, as its storage has left it."""
+        paxos = Paxos(
+            replica=admission.replica,
+            configuration=admission.genesis,
+            durable=self.storage.recovered.durable,
+            timing=self.options.timing,
+            luck=self.luck,
+            now_ms=int(self._loop.time() * 1000),
+        )
+        if paxos.configuration.ids == (paxos.replica,):  # alone, it may have been moved
+            (member,) = paxos.configuration.members
+            moved = member._replace(address=str(self.options.address))
+            paxos.configuration = paxos.configuration._replace(members=(moved,))
+        return paxos
+
+    def about_database(self) -> dict[str, Any]:
+        """For its status, where a database keeps the log."""
+        return {}
 
     def _say_ready(self) -> None:
         if self._ready is not None:

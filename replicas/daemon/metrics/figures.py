@@ -110,6 +110,10 @@ class Reader:
             found["disk_used_bytes"] = {(): sight.disk_bytes(options.data_dir)}
             found["disk_free_bytes"] = {} if free is None else {(): free}
             found["snapshot_bytes"] = {(): daemon.storage.snapshot.size if daemon.storage.snapshot is not None else 0}
+        if about := daemon.about_database():
+            found["sync_seconds"] = {(): daemon.log.took}
+            for name in ("database_synchronous", "database_given_back", "database_renewed"):
+                found[name] = {(): about[name]}
         ends_s = daemon.peers.credentials.ends_s
         if ends_s != float("inf"):
             found["certificate_ends_timestamp_seconds"] = {(): ends_s}

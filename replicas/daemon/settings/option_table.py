@@ -86,6 +86,7 @@ OPTIONS: Final = (
     Option("replace", _T, "MEMBER", "with --join: take the place of this member, named by id or address"),
     Option("data-dir", _T, "DIR", "where the log and the snapshots are kept"),
     Option("memory", _F, "", "keep nothing on disk: what all replicas forget is gone"),
+    Option("database", _T, "URL", "keep log and snapshots in this PostgreSQL, and nothing on disk: postgresql://..."),
     Option("config", _T, "FILE", "a TOML file with the same names as these options", in_file=False),
     Option(
         "refuse-old-clients", _F, "",
@@ -120,7 +121,8 @@ OPTIONS: Final = (
         "a majority is lost: make a new group in --data-dir of what this survivor's directory holds, and end",
         in_file=False,
     ),
-    Option("restore", _T, "FILE", "make a new group in --data-dir of this backup, and end", in_file=False),
+    Option("restore", _T, "FILE", "make a group in --data-dir or --database of this backup, and end", in_file=False),
+    Option("print-schema", _F, "", "print the SQL that makes the tables for --database, and end", in_file=False),
     Option("yes", _F, "", "with --recover-unsafe: do not ask", in_file=False),
     Option("embedded", _T, "DIR", argparse.SUPPRESS, in_file=False),
     Option("idle-exit", _N, "SECONDS", argparse.SUPPRESS, in_file=False),

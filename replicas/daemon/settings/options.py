@@ -11,7 +11,9 @@ The command line wins over the file, the file over the defaults. The file's keys
 
 from __future__ import annotations
 
+import importlib.util
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -22,6 +24,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import Names, names
 from replicas.daemon.settings.locating import Place, joining_anew, locate, told
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
+from replicas.paxos.types import Timing
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity import IDENTITY_NAME
 
@@ -36,6 +39,8 @@ EMBEDDED_IDLE_S: Final = 5.0
 EMBEDDED_DATA: Final = "replica"
 """The name of the embedded group's data directory in its directory."""
 
+_PASSWORD: Final = re.compile(r"://[^/@:]*:[^@]*@|\bpassword\s*=")
+
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 
 
@@ -49,6 +54,7 @@ class Options:
     """A survivor's directory to make a new group of, in `data_dir`, instead of serving."""
     restore: Path | None
     """A backup to make a new group of, likewise."""
+    print_schema: bool
     sure: bool
     address: Address
     """What others know it by."""
@@ -69,6 +75,9 @@ class Options:
     """Its id, as its directory has it."""
     data_dir: Path
     memory: bool
+    """Whether it has no directory; so it is with `database`, too."""
+    database: str
+    """What libpq is to connect to; "" where replicas keep the log themselves."""
     certificates: Certificates | None
     """That somebody else has issued."""
     names_file: Path
@@ -100,7 +109,12 @@ class Options:
     @property
     def is_offline(self) -> bool:
         """Whether it is about a directory or file, and no replica is to serve."""
-        return any((self.check, self.recover, self.restore))
+        return any((self.check, self.recover, self.restore, self.print_schema))
+
+    @property
+    def timing(self) -> Timing:
+        """As consensus takes it."""
+        return Timing(heartbeat_ms=self.heartbeat_ms, election_ms=self.election_ms)
 
     @property
     def replica(self) -> int:
@@ -129,6 +143,11 @@ def parse(argv: Sequence[str], environment: Mapping[str, str]) -> Options:
 
     """
     given = {name: value for name, value in vars(parser().parse_args(argv)).items() if value is not None}
+    if _PASSWORD.search(given.get("database", "")):
+        raise BadOptions(
+            "--database has a password, which `ps` shows to all: put it in PGPASSFILE or PGPASSWORD, or the whole URL"
+            " in the file of --config"
+        )
     file = given.pop("config", None)
     written = read_file(file) if file is not None else {}
     if "join" in given and "cluster" in written and "cluster" not in given:
@@ -138,6 +157,7 @@ def parse(argv: Sequence[str], environment: Mapping[str, str]) -> Options:
 
 def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
     _check_paths(values)
+    _check_database(values)
     embedded = values.get("embedded")
     if embedded is not None:
         # Beside it stand the socket, and the log of whoever started us.
@@ -146,7 +166,8 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         if clash:
             name = clash[0].replace("_", "-")
             raise BadOptions(f"--embedded is one durable replica in its own directory: it goes without --{name}")
-    data_dir = Path(values.get("data_dir") or default_data_dir(environment)).absolute()
+    database = values.get("database", "")
+    data_dir = Path(os.devnull if database else values.get("data_dir") or default_data_dir(environment)).absolute()
     place, flaw = _located(values, data_dir)
     recover = values.get("recover_unsafe")
     if recover is not None and not values.get("data_dir"):
@@ -155,6 +176,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         check=Path(values["check"]).absolute() if values.get("check") else None,
         recover=Path(recover).absolute() if recover is not None else None,
         restore=Path(values["restore"]).absolute() if values.get("restore") else None,
+        print_schema=bool(values.get("print_schema")),
         sure=bool(values.get("yes")),
         address=place.address,
         listen=place.listen,
@@ -165,7 +187,8 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         says_where=told(values) is not None,
         flaw=flaw,
         data_dir=data_dir,
-        memory=bool(values.get("memory", False)),
+        memory=bool(values.get("memory") or database),
+        database=database,
         certificates=_certificates(values),
         names_file=Path(values.get("tls_names") or "").absolute(),
         secret_file=_secret_file(values, environment),
@@ -213,6 +236,20 @@ def _check_paths(values: dict[str, Any]) -> None:
     for name in PATHS:
         if values.get(name) == "":
             raise BadOptions(f"--{name.replace('_', '-')} is empty: name a file or directory")
+
+
+def _check_database(values: dict[str, Any]) -> None:
+    if "database" in values:
+        if not values["database"].strip():
+            raise BadOptions("--database is empty: write postgresql://USER@HOST/DATABASE")
+        for name in ("cluster", "join", "replace", "data_dir", "memory", "embedded", "check", "recover_unsafe"):
+            if values.get(name):
+                raise BadOptions(
+                    "--database keeps the log, and the group's members are the servers that are started with it: it"
+                    f" goes without --{name.replace('_', '-')}"
+                )
+    if ("database" in values or values.get("print_schema")) and importlib.util.find_spec("psycopg") is None:
+        raise BadOptions("--database needs one more package here: pip install 'dthreading[postgres]'")
 
 
 def _secret_file(values: dict[str, Any], environment: Mapping[str, str]) -> Path | None:

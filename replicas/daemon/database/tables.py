@@ -1,0 +1,313 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tables in PostgreSQL, and all that is said to them. `Tables` blocks, so it is used beside the daemon's loop."""
+
+# ruff: noqa: S608 - statements are put together of constants, and values are parameters
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator
+from typing import Any, Final
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.settings.address import Address
+from replicas.database.messages import Doubt, Home
+from replicas.objects.limits import MACHINE_VERSION
+from replicas.storage import SnapshotHeader
+
+__all__ = ["SCHEMA", "Connection", "Tables", "home_of", "reason"]
+
+Connection = psycopg.Connection[tuple[Any, ...]]
+
+FORMAT: Final = 1
+"""Of the tables. A server that does not know theirs leaves them alone."""
+
+OLDEST_POSTGRESQL: Final = 14
+"""The first that ends idle sessions, and looks whether a client that waits for a lock is still there."""
+
+PART_BYTES: Final = 4 * 1024 * 1024
+"""Of a snapshot in one row: a value ends at 1 GB, and is held in memory several times over on its way."""
+
+SCHEMA: Final = f"""\
+CREATE TABLE dthreading_group (
+    one boolean PRIMARY KEY DEFAULT true CHECK (one),
+    format integer NOT NULL DEFAULT {FORMAT},
+    id text NOT NULL,
+    term bigint NOT NULL,
+    leader integer NOT NULL DEFAULT 0,
+    doubt integer NOT NULL DEFAULT 0,
+    system text NOT NULL,
+    timeline text NOT NULL,
+    synchronous boolean NOT NULL DEFAULT false,
+    snapshot text NOT NULL,
+    slot bigint NOT NULL,
+    chain bigint NOT NULL
+);
+CREATE TABLE dthreading_log (
+    last bigint PRIMARY KEY, first bigint NOT NULL, chain bigint NOT NULL, entries bytea NOT NULL
+);
+CREATE TABLE dthreading_snapshot (name text, part integer, contents bytea NOT NULL, PRIMARY KEY (name, part));
+CREATE TABLE dthreading_server (
+    id integer PRIMARY KEY, process text NOT NULL, address text NOT NULL, version integer NOT NULL, backend integer
+);
+CREATE SEQUENCE dthreading_beat;
+ALTER TABLE dthreading_log ALTER entries SET STORAGE EXTERNAL;
+ALTER TABLE dthreading_snapshot ALTER contents SET STORAGE EXTERNAL;
+"""
+"""Made once. To alter a table at each start would wait for somebody's pg_dump, and all appends behind it."""
+
+DEFAULTS: Final = {
+    "connect_timeout": "2",
+    "keepalives_idle": "5",
+    "keepalives_interval": "2",
+    "tcp_user_timeout": "15000",
+}
+"""So that no thread waits long for a host that is gone; the operator may know better."""
+
+SETTINGS: Final = {
+    # Only the log is waited for, and its commits take all before them to the standby. See `Tables.connect_log`.
+    "synchronous_commit": "local",
+    # A writer that has waited for another one looks at the row again, and does not fail.
+    "default_transaction_isolation": "read committed",
+    # We look at the clock ourselves.
+    "statement_timeout": "0",
+    "lock_timeout": "0",
+    # Each server reads several times a second: one that stands still, or whose host is gone, is no member for long.
+    "idle_session_timeout": "30s",
+    # The log's statements have one good plan, which must not depend on how short the log was when it was made.
+    "enable_seqscan": "off",
+    "jit": "off",
+    # See `Link`.
+    "client_min_messages": "warning",
+}
+"""Whatever the role's or the database's own are."""
+
+_CONNECTED: Final = """
+    SELECT FROM pg_stat_get_activity(s.backend)
+    WHERE application_name = s.process AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+_SYNCHRONOUS: Final = "(current_setting('synchronous_standby_names') <> '')"
+
+# The row is locked, and gets no new version: while a backup runs for hours no chain of versions grows. The lock is
+# written to the WAL, so its commit waits for the standby. A leader whose commits wait no longer has to take a new term.
+_IN_TERM: Final = f"FROM dthreading_group WHERE term = $1::bigint AND synchronous = {_SYNCHRONOUS}"
+_BEHIND: Final = "(slot = $2::bigint - 1 OR EXISTS (SELECT FROM dthreading_log WHERE last = $2::bigint - 1))"
+_INSERT: Final = "INSERT INTO dthreading_log SELECT $3::bigint, $2::bigint, $4::bigint, $5::bytea"
+
+BUSY_S: Final = 3
+"""For so long a leader's question that the database is at work on is a sign of his life. No longer: a backend that
+waits for a standby outlives its client."""
+
+READ_BATCHES: Final = 512
+READ_BYTES: Final = 1024 * 1024
+"""One read ends with the batch that reaches either: all of it is applied in one turn."""
+
+STATEMENTS: Final = {
+    "append": f"{_INSERT} {_IN_TERM} AND {_BEHIND} FOR SHARE",
+    "begin": f"""
+        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE term = $1::bigint AND {_BEHIND} RETURNING 1)
+        {_INSERT} FROM begun""",
+    "confirm": f"SELECT {_IN_TERM} FOR SHARE",
+    "take": f"""
+        UPDATE dthreading_group SET term = $2::bigint, leader = $3::integer, doubt = greatest(doubt, $4::integer),
+            system = $5::text, timeline = $6::text, synchronous = {_SYNCHRONOUS}
+        WHERE term = $1::bigint""",
+    # Three kinds of rows: the group's, then servers, then batches. Their columns are of the same types.
+    "read": f"""
+        SELECT 0, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
+                g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
+                CASE WHEN g.leader = $2::integer THEN nextval('dthreading_beat')
+                    ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END,
+                (SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
+                    {_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
+                    AND state_change > now() - interval '{BUSY_S} s'))]::text,
+            convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline), 'UTF8'), 0::bigint AS place
+        FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true
+        UNION ALL
+        SELECT 1, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
+        FROM dthreading_server s WHERE EXISTS ({_CONNECTED})
+        UNION ALL
+        SELECT 2, ARRAY[first, last, chain]::text, entries, last FROM (
+            SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
+            FROM dthreading_log WHERE last > $1::bigint ORDER BY last LIMIT {READ_BATCHES}
+        ) l WHERE before < {READ_BYTES}
+        ORDER BY 1, place""",
+}
+"""The questions of `replicas.database.messages`: each is one statement, and so one transaction."""
+
+
+def reason(error: Exception) -> str:
+    """What libpq says, in one line."""
+    return " ".join(str(error).split())
+
+
+def home_of(connection: Connection) -> Home:
+    """Which database answers there. Where a service does not tell, each start of it counts as a failover."""
+    # Tables that were made of a dump, or copied with their database, have other numbers.
+    table = "'dthreading_group'::regclass::oid"
+    (place,) = _row(connection, f"SELECT oid || '/' || {table} FROM pg_database WHERE datname = current_database()")
+    timeline = "substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"
+    try:
+        system, timeline = _row(connection, f"SELECT system_identifier, {timeline} FROM pg_control_system()")
+    except (psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState):
+        system, timeline = _row(connection, "SELECT '', extract(epoch FROM pg_postmaster_start_time())::text")
+    return Home(f"{system}/{place}", timeline)
+
+
+def _row(connection: Connection, statement: str, *values: object) -> tuple[Any, ...]:
+    """The first one, or ()."""
+    return connection.execute(statement, values or None).fetchone() or ()
+
+
+class Tables:
+    """Those of one group, for one process. Each method connects anew, and may raise `psycopg.Error`.
+
+    Args:
+        url: whatever libpq reads.
+
+    Raises:
+        CannotGoOn: it is nothing of that kind.
+
+    """
+
+    def __init__(self, url: str) -> None:
+        self._process = f"dthreading-server {secrets.token_hex(8)}"
+        try:
+            given = conninfo_to_dict(url)
+        except (psycopg.Error, UnicodeError):  # whose text may have the password
+            sentence = "--database is no connection string of PostgreSQL's: write postgresql://USER@HOST/DATABASE"
+            raise CannotGoOn(ExitCode.REFUSED, sentence) from None
+        fixed = {"target_session_attrs": "read-write", "application_name": self._process, "client_encoding": "utf8"}
+        self._parameters: dict[str, Any] = {**DEFAULTS, **given, **fixed}
+        self.name = ""
+        """Of the database that has answered last, for people."""
+        self.is_exposed = False
+        """Whether it is on another machine, which has not had to prove that it is the one that was meant."""
+
+    def _connect(self) -> Connection:
+        try:
+            connection = psycopg.connect(autocommit=True, prepare_threshold=None, **self._parameters)
+        except UnicodeError as error:
+            raise CannotGoOn(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
+        with _closing_on_error(connection):
+            info = connection.info
+            self.name = f"{info.dbname} at {info.host}:{info.port}"
+            is_near = info.host.startswith(("/", "@")) or Address(info.hostaddr or info.host, 0).is_local
+            self.is_exposed = not is_near and info.get_parameters().get("sslmode") != "verify-full"
+            if info.server_version < OLDEST_POSTGRESQL * 10_000:
+                raise CannotGoOn(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
+            if _row(connection, "SELECT pg_backend_pid()") != (info.backend_pid,):
+                sentence = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
+                raise CannotGoOn(ExitCode.REFUSED, sentence)
+            connection.execute("".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items()))
+        return connection
+
+    # --- the beginning
+
+    def make(self) -> bool:
+        """Makes them if they are not there. Whether they hold a group."""
+        with self._connect() as connection:
+            missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
+            if connection.execute(missing).rowcount:
+                # The lock is the session's, so that the next transaction sees what its last owner has made.
+                connection.execute("SELECT pg_advisory_lock(hashtext('dthreading_group'))")
+                if connection.execute(missing).rowcount:
+                    connection.execute(SCHEMA)
+            found = _row(connection, "SELECT format FROM dthreading_group")
+            if found not in {(), (FORMAT,)}:
+                raise CannotGoOn(ExitCode.REFUSED, f"a newer version has made the tables in {self.name}: upgrade")
+            return bool(found)
+
+    def found(self, header: SnapshotHeader, contents: bytes) -> bool:
+        """A group begins with this snapshot. False: there is one already."""
+        with self._connect() as connection:
+            name = _write_parts(connection, header, contents)
+            group = header.configuration.cluster, header.promised.round, name, header.slot, header.chain
+            statement = """
+                INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
+                VALUES (%s, %s, %s, %s, %s, %s, %s) ON CONFLICT DO NOTHING"""
+            is_new = bool(connection.execute(statement, (*group, *home_of(connection))).rowcount)
+            if not is_new:
+                connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
+            return is_new
+
+    def enter(self, address: str) -> int:
+        """An id above all others. Those who have gone are forgotten; one that comes back says so anew."""
+        statement = """
+            INSERT INTO dthreading_server SELECT coalesce(max(id), 0) + 1, %s, %s, %s, pg_backend_pid()
+            FROM dthreading_server ON CONFLICT DO NOTHING RETURNING id"""
+        with self._connect() as connection:
+            while not (row := _row(connection, statement, self._process, address, MACHINE_VERSION)):
+                pass  # another one has come at the same moment
+            connection.execute(f"DELETE FROM dthreading_server s WHERE id < %s AND NOT EXISTS ({_CONNECTED})", row)
+            return int(row[0])
+
+    def connect_log(self, replica: int, address: str) -> Connection:
+        """The connection for `STATEMENTS`, by which the others see that this replica is there."""
+        statement = """
+            INSERT INTO dthreading_server AS s VALUES (%s, %s, %s, %s, pg_backend_pid())
+            ON CONFLICT (id) DO UPDATE SET backend = excluded.backend WHERE s.process = excluded.process"""
+        connection = self._connect()
+        with _closing_on_error(connection):
+            if not connection.execute(statement, (replica, self._process, address, MACHINE_VERSION)).rowcount:
+                sentence = f"the database has forgotten replica {replica}, and has given its id to another one"
+                raise CannotGoOn(ExitCode.FAILED, f"{sentence}: start this one again")
+            connection.execute("SET synchronous_commit = on; SET plan_cache_mode = force_generic_plan")
+            with contextlib.suppress(psycopg.errors.InvalidParameterValue):  # not on all systems
+                connection.execute("SET client_connection_check_interval = '1s'")
+            for name, text in STATEMENTS.items():
+                connection.execute(f"PREPARE dthreading_{name} AS {text}")
+        return connection
+
+    # --- snapshots
+
+    def load(self) -> tuple[bytes, bytes]:
+        """The header and the contents of the group's snapshot."""
+        statement = "SELECT contents FROM dthreading_snapshot JOIN dthreading_group ON name = snapshot ORDER BY part"
+        with self._connect() as connection:
+            parts = [part for (part,) in connection.execute(statement, binary=True)]
+        return b"".join(parts[:1]), b"".join(parts[1:])
+
+    def save(self, term: int, replica: int, header: SnapshotHeader, contents: bytes, *, renews: bool) -> bool:
+        """It is the group's snapshot from now on. False: that replica's term is over, or there is a newer one.
+
+        No transaction stays open between two statements: a new leader would wait for a process that stands still.
+        """
+        with self._connect() as connection:
+            before = _row(connection, "SELECT slot FROM dthreading_group")
+            name = _write_parts(connection, header, contents)
+            statement = """
+                UPDATE dthreading_group SET id = %s, snapshot = %s, slot = %s, chain = %s, doubt = least(doubt, %s)
+                WHERE term = %s AND leader = %s AND slot < %s"""
+            doubt = int(Doubt.NONE if renews else max(Doubt))
+            values = header.configuration.cluster, name, header.slot, header.chain, doubt, term, replica, header.slot
+            is_saved = bool(connection.execute(statement, values).rowcount)
+            if is_saved:
+                # The log since the one before stays: followers are a moment behind, and need no snapshot for that.
+                connection.execute("DELETE FROM dthreading_log WHERE last <= %s", before)
+            statement = """
+                DELETE FROM dthreading_snapshot USING dthreading_group
+                WHERE name <> snapshot AND (name = %s OR term = %s AND leader = %s)"""
+            connection.execute(statement, (name, term, replica))
+            return is_saved
+
+
+def _write_parts(connection: Connection, header: SnapshotHeader, contents: bytes) -> str:
+    """Under a new name, which means nothing until the group's row has it."""
+    name, view = secrets.token_hex(8), memoryview(contents)
+    parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
+    for number, part in enumerate(parts):
+        connection.execute("INSERT INTO dthreading_snapshot VALUES (%s, %s, %b)", (name, number, part))
+    return name
+
+
+@contextlib.contextmanager
+def _closing_on_error(connection: Connection) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        connection.close()
+        raise

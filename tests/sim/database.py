@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What PostgreSQL does with each statement of `replicas/daemon/database/tables.py`, and what a failover leaves."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from replicas.database.messages import Append, Batch, Confirm, Doubt, Found, Home, Question, Read, Take, Written
+from replicas.objects.limits import MACHINE_VERSION
+from replicas.paxos.types import Member
+from replicas.storage import SnapshotHeader
+
+READ_BATCHES = 3
+"""Few, so that most logs are read in parts."""
+
+FIRST_HOME = Home("system", "1")
+
+
+@dataclass(frozen=True)
+class Rows:
+    """All that is durable. Whoever keeps one has a backup, or a standby that lags."""
+
+    header: SnapshotHeader
+    contents: Any
+    log: tuple[Batch, ...] = ()
+    term: int = 0
+    leader: int = 0
+    beat: int = 0
+    doubt: Doubt = Doubt.NONE
+    home: Home = FIRST_HOME
+    synchronous: bool = False
+
+
+class Database:
+    """One primary after the other."""
+
+    def __init__(self, header: SnapshotHeader, contents: Any) -> None:
+        self.rows = Rows(header, contents)
+        self.here = FIRST_HOME
+        self.synchronous = False
+        self.connected: dict[int, str] = {}
+        """By replica, its address."""
+
+    def fail_over(self, rows: Rows) -> None:
+        self.rows, self.connected = rows, {}
+        self.here = self.here._replace(timeline=str(int(self.here.timeline) + 1))
+
+    def answer(self, replica: int, question: Question) -> Found | Written:
+        rows = self.rows
+        match question:
+            case Read(after):
+                self.rows = replace(rows, beat=rows.beat + (rows.leader == replica))
+                return self._found(after)
+            case Take(former, term, leader, doubt) if former == rows.term:
+                noted = {"doubt": max(doubt, rows.doubt), "home": self.here, "synchronous": self.synchronous}
+                self.rows = replace(rows, term=term, leader=leader, **noted)
+            case Append(term, batch, begins) if term == rows.term and (begins or rows.synchronous == self.synchronous):
+                if batch.first - 1 not in {rows.header.slot, *(known.last for known in rows.log)}:
+                    return Written(done=False)
+                assert not rows.log or rows.log[-1].last < batch.first, "a slot is written twice"
+                self.rows = replace(rows, log=(*rows.log, batch), doubt=Doubt.NONE if begins else rows.doubt)
+            case Confirm(term) if (term, self.synchronous) == (rows.term, rows.synchronous):
+                pass
+            case _:
+                return Written(done=False)
+        return Written(done=True)
+
+    def _found(self, after: int) -> Found:
+        rows, header = self.rows, self.rows.header
+        last, chain = max([(header.slot, header.chain), *((batch.last, batch.chain) for batch in rows.log[-1:])])
+        return Found(
+            group=header.configuration.cluster,
+            term=rows.term,
+            leader=rows.leader,
+            beat=rows.beat,
+            busy=False,
+            doubt=rows.doubt,
+            home=rows.home,
+            here=self.here,
+            synchronous=rows.synchronous,
+            waits=self.synchronous,
+            servers=tuple((Member(*server, b""), MACHINE_VERSION) for server in sorted(self.connected.items())),
+            snapshot=header.slot,
+            last=last,
+            chain=chain,
+            batches=tuple(batch for batch in rows.log if batch.last > after)[:READ_BATCHES],
+        )
+
+    def save(self, term: int, replica: int, header: SnapshotHeader, contents: Any, *, renews: bool = False) -> bool:
+        rows = self.rows
+        if (term, replica) != (rows.term, rows.leader) or header.slot <= rows.header.slot:
+            return False
+        log = tuple(batch for batch in rows.log if batch.last > rows.header.slot)
+        self.rows = replace(rows, header=header, contents=contents, log=log, doubt=Doubt.NONE if renews else rows.doubt)
+        return True
