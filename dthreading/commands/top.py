@@ -9,6 +9,7 @@ import json
 import os
 import select
 import shutil
+import signal
 import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
@@ -100,6 +101,7 @@ def _screen() -> Iterator[Callable[[], bool]]:
                 return False
             return bool(select.select([sys.stdin], [], [], AGAIN_S)[0]) and os.read(0, 1) in {b"q", b"Q", b""}
 
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         stack.callback(_write, "\x1b[?25h\x1b[?1049l")
         _write("\x1b[?1049h\x1b[?25l")
         yield is_ended
@@ -121,7 +123,7 @@ def _write(text: str) -> None:
 
 def lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[Line]:
     """All of it, the most urgent first: a small terminal cuts off the end."""
-    totals = "".join(f", {count} {what}" for what, count in overview["totals"].items())
+    totals = "".join(f"  {what} {count}" for what, count in overview["totals"].items())
     lines = [(BOLD, f"{_clock(overview['at'])}  group {overview['group']}{totals}")]
     for deadlock in overview["deadlocks"]:
         head, *waits = in_words(deadlock)
@@ -165,7 +167,7 @@ def _row(known: dict[str, Any]) -> tuple[str, ...]:
         lasting(first).removeprefix("for ") or "-",
         known["kind"],
         known["name"],
-        "broken" if known["fault"] else holder.get("label", "-") + more,
+        "broken" if known["fault"] else ("kept by " if known["is_kept"] else "") + holder.get("label", "-") + more,
         lasting(holder).removeprefix("for ") or "-",
         holder.get("line", "").replace("\\", "/").rpartition("/")[2] or "-",
         known.get("project", known["namespace"]),

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace`: what a replica records of one object, written as the trace events that Perfetto opens.
 
-Each program is a process there, whose holds and waits lie on as few rows as they fit; above all stands the object, with
-the number of those who wait.
+The object is one process there, with the number of those who wait, rows of holds and rows of waits. Each span is called
+after its program, which gives it its colour.
 """
 
 from __future__ import annotations
 
+import heapq
 import json
 import signal
 import time
@@ -31,6 +32,8 @@ RECORDED_S: Final = 10.0
 
 TAKE_S: Final = 0.25
 """From one question to the next: the replica keeps what the busiest lock does in a second."""
+
+_PROCESS: Final = {"pid": 1}
 
 
 def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> int:
@@ -72,7 +75,7 @@ def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], a
         if arguments.json:
             print_json({"file": arguments.trace, "holds": trace.holds, "waits": trace.waits, "gaps": trace.gaps})
         else:
-            say(harmless(f"{arguments.trace}: {trace.holds} holds and {trace.waits} waits; ui.perfetto.dev opens it"))
+            say(harmless(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
         if trace.gaps:
             complain("More has happened than was taken in time: the trace has marks where something is missing")
     if trouble:
@@ -94,8 +97,8 @@ class Trace:
         self._file = file
         self._open: dict[int, tuple[dict[str, Any], int]] = {}
         """By their numbers, the spans that go on, each with its row."""
-        self._free: dict[int, list[int]] = {}
-        """By session, the rows in which nothing goes on."""
+        self._free: dict[bool, list[int]] = {False: [], True: []}
+        """The rows in which nothing goes on: of holds, and of waits."""
         self._rows = self._waiting = self._now_us = 0
         self.holds = self.waits = self.gaps = 0
         for change in first["changes"]:
@@ -105,7 +108,7 @@ class Trace:
         began = time.strftime(
             "%Y-%m-%d %H:%M:%S %Z", time.localtime(time.time() - (first["now_us"] - self._zero_us) / 1e6)
         )
-        named = {"ph": "M", "name": "process_name", "pid": 1, "args": {"name": f"{title}, from {began}"}}
+        named = {"ph": "M", "name": "process_name", **_PROCESS, "args": {"name": f"{title}, from {began}"}}
         file.write(f'{{"traceEvents": [\n{json.dumps(named)}')
         self.add({**first, "changes": changes})
 
@@ -119,7 +122,7 @@ class Trace:
                 self._end(change["span"])
         if answer["has_gap"]:
             self.gaps += 1
-            self._write(ph="i", s="g", name="changes are missing from here on", pid=1, tid=1, ts=self._now_us)
+            self._write(ph="i", s="g", name="changes are missing from here on", tid=1, ts=self._now_us)
         self._now_us = answer["now_us"] - self._zero_us
 
     def close(self) -> None:
@@ -131,32 +134,26 @@ class Trace:
             self._file.write("\n]}\n")
 
     def _begin(self, party: dict[str, Any]) -> None:
-        session = party["session"]
-        if session not in self._free:
-            self._free[session] = []
-            self._write(
-                ph="M", name="process_name", pid=_pid(party), args={"name": f"{party['label']}, session {session}"}
-            )
-        if not self._free[session]:
+        waits = party["waits"]
+        if not self._free[waits]:
             self._rows += 1
-            self._free[session].append(self._rows + 1)
-            self._write(ph="M", name="thread_name", pid=_pid(party), tid=self._rows + 1, args={"name": "row"})
-        self._open[party["span"]] = party, self._free[session].pop()
-        if party["waits"]:
+            self._free[waits].append(self._rows)
+            self._write(ph="M", name="thread_name", tid=self._rows, args={"name": "waits" if waits else "holds"})
+        self._open[party["span"]] = party, heapq.heappop(self._free[waits])
+        if waits:
             self._count(1)
 
     def _end(self, span: int, *, goes_on: bool = False) -> None:
         party, row = self._open.pop(span)
-        self._free[party["session"]].append(row)
         waits, began_us = party["waits"], party["at_us"] - self._zero_us
+        heapq.heappush(self._free[waits], row)
         self.waits += waits
         self.holds += not waits
-        about = {key: party[key] for key in ("thread", "fence", "or_longer") if party.get(key)}
+        about = {key: party[key] for key in ("session", "thread", "operation", "fence", "or_longer") if party.get(key)}
         self._write(
             ph="X",
-            name=f"waits in {party['operation']}" if waits else f"holds {party.get('operation', '')}".rstrip(),
+            name=party["label"] or "?",
             cat="wait" if waits else "hold",
-            pid=_pid(party),
             tid=row,
             ts=began_us,
             dur=self._now_us - began_us,
@@ -167,12 +164,7 @@ class Trace:
 
     def _count(self, more: int) -> None:
         self._waiting += more
-        self._write(ph="C", name="waiting", pid=1, ts=self._now_us, args={"calls": self._waiting})
+        self._write(ph="C", name="waiting", ts=self._now_us, args={"calls": self._waiting})
 
     def _write(self, **event: Any) -> None:
-        self._file.write(f",\n{json.dumps(event)}")
-
-
-def _pid(party: dict[str, Any]) -> int:
-    """Viewers take 31 bits, and 1 is the object."""
-    return int(party["session"]) % (2**31 - 2) + 2
+        self._file.write(f",\n{json.dumps(event | _PROCESS)}")

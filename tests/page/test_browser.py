@@ -12,7 +12,7 @@ from selenium import webdriver
 from selenium.webdriver.common.keys import Keys
 
 from replicas.daemon.page.overview import LISTED_MAX
-from tests.page.scenes import address, forty_wait, holding
+from tests.page.scenes import address, forty_wait, holding, two_cross
 from tests.server.cluster import Cluster
 from tests.system.programs import Programs, until
 
@@ -61,8 +61,8 @@ class Browser(webdriver.Chrome):
 
     def is_in_sight(self, selector: str) -> bool:
         """Without scrolling; and nothing can be scrolled sideways."""
-        script = """const box = document.querySelector(arguments[0]).getBoundingClientRect();
-            return box.bottom <= innerHeight && box.right <= innerWidth && document.body.scrollWidth <= innerWidth"""
+        script = """const box = document.querySelector(arguments[0])?.getBoundingClientRect();
+            return box?.bottom <= innerHeight && box.right <= innerWidth && document.body.scrollWidth <= innerWidth"""
         return self.execute_script(script, selector)
 
 
@@ -105,10 +105,20 @@ def test_the_line_that_keeps_forty_waiting_is_on_the_first_screen(
     for size in (DESK, PHONE):
         for scheme in ("light", "dark"):
             browser.be(size, scheme)
-            until(lambda: browser.texts(".root .line") and browser.is_in_sight(".root .line"))
+            until(lambda: browser.is_in_sight(".root .line"))
             ground, contrast = browser.execute_script(CONTRAST)
             assert (ground < 0.5) == (scheme == "dark")
             assert contrast >= 4.5
+
+
+def test_a_deadlock_comes_first(browser: Browser, programs: Programs) -> None:
+    line = two_cross(programs)
+    until(lambda: [line in text for text in browser.texts("#urgent > .card.bad:first-child .line")] == [True, True])
+    browser.shows("#objects .tag", "deadlock")
+    assert browser.title.startswith("Deadlock")
+    for scheme in ("light", "dark"):
+        browser.be(DESK, scheme)
+        assert browser.execute_script(CONTRAST)[1] >= 4.5
 
 
 def test_one_of_ten_thousand_is_found_with_the_keyboard(browser: Browser, group: Cluster) -> None:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from replicas.daemon.page.serving import FILES
-from tests.page.scenes import address, forty_wait, get, holding, seen, status_of, typed
+from tests.page.scenes import address, forty_wait, get, holding, seen, status_of, two_cross, typed
 from tests.server.authority import Authority
 from tests.server.cluster import ROOT, Cluster
 from tests.system.programs import Programs, home_of_a_user, until, without_a_group
@@ -35,12 +35,12 @@ def test_each_replica_finds_the_line_that_keeps_forty_waiting(group: Cluster, pr
     def is_found(overview) -> bool:
         first = next(iter(overview["objects"]), {})
         last = first.get("waiting") == 40 and first.get("chain") and first["chain"][-1]["holders"][0]
-        return last and last.get("line", "").endswith(line) and all(one["zone"] for one in overview["members"])
+        is_inside = last and last.get("places") and "subprocess.py" in last["places"][0]
+        return is_inside and last["line"].endswith(line) and all(one["zone"] for one in overview["members"])
 
     for node in group.nodes:
         overview = seen(page_of(node), is_found)
         assert [(one["name"], one["is_stuck"]) for one in overview["objects"]] == [("stock", True), ("ledger", False)]
-        assert "subprocess.py" in overview["objects"][0]["chain"][0]["holders"][0]["places"][0]
         assert [one["zone"] for one in overview["members"]] == ["north", "east", "west"]
 
 
@@ -105,6 +105,36 @@ def test_a_key_for_a_namespace_shows_nothing_of_others(group: Cluster) -> None:
         assert [one["name"] for one in overview["objects"]] == ["ours", "ours too"]
 
 
+def test_a_deadlock_is_shown_once_and_to_those_whom_it_concerns(group: Cluster, programs: Programs) -> None:
+    environment, line = group.client_environment(), two_cross(programs)
+    other = address(environment, "--namespace", "billing")
+
+    def is_shown(overview) -> bool:
+        dead = [known["name"] for known in overview["objects"] if known["is_deadlocked"]]
+        return sorted(dead) == ["left", "right"] and "deadlock" in str(overview["events"])
+
+    overview = seen(address(environment), is_shown)
+    (deadlock,) = overview["deadlocks"]
+    assert [wait["line"].endswith(line) for wait in deadlock["waits"]] == [True, True]
+    assert not any(known["is_stuck"] for known in overview["objects"])
+    assert "cross.py" not in str(overview["worries"])
+    assert "cross.py" not in str(seen(other))
+    until(lambda: "Deadlock: 2 threads or tasks wait for each other" in typed(environment, "top").stdout)
+
+
+def test_a_thread_that_cannot_be_asked_about_hides_nothing(group: Cluster) -> None:
+    """Its number is whatever a client says."""
+    with holding(group) as raw:
+        for name, thread in (("below", -1), ("beyond", 2**200)):
+            raw.call(raw.attach("Lock", name), "acquire", True, thread)
+
+        def are_old(overview) -> bool:
+            return sum(holder["for_s"] > 1 for known in overview["objects"] for holder in known["holders"]) == 2
+
+        seen(page_of(group.leader()), are_old)
+    assert "where takes" not in group.leader().log_text()
+
+
 def test_a_silent_session_is_shown_and_then_its_loss(group: Cluster) -> None:
     """By a follower, too, though only the leader knows of leases."""
     url = page_of(next(node for node in group.nodes if node is not group.leader()))
@@ -116,7 +146,7 @@ def test_a_silent_session_is_shown_and_then_its_loss(group: Cluster) -> None:
 
     while not endangered:  # on a busy machine a look may miss the second half of a lease
         with group.client() as raw:
-            raw.open(6000, label="sleeper")
+            raw.open(10_000, label="sleeper")
             raw.call(raw.attach("Lock", "slept on"), "acquire", True, 1)
             latest = next(one for one in seen(url, is_lost)["events"] if one["kind"] == "expired")
     assert (endangered[0]["label"], endangered[0]["holds"]) == ("sleeper", ["Lock slept on"])

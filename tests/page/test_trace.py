@@ -55,10 +55,10 @@ def test_each_hold_and_wait_is_there_however_short(group: Cluster, tmp_path: Pat
     assert [hold["args"]["fence"] for hold in holds] == list(range(fence - 101, fence + 1))
     assert all(one["ts"] + one["dur"] <= other["ts"] for one, other in itertools.pairwise(holds))
     assert (holds[0]["ts"], holds[-1]["args"]["goes_on"]) == (0, True)
-    assert (wait["name"], wait["ts"] + wait["dur"]) == ("waits in Lock.acquire", holds[1]["ts"])
+    assert (wait["args"]["operation"], wait["ts"] + wait["dur"]) == ("Lock.acquire", holds[1]["ts"])
     events = json.loads(file.read_text())["traceEvents"]
-    names = {event["pid"]: event["args"]["name"] for event in events if event["name"] == "process_name"}
-    assert [names[hold["pid"]].partition(",")[0] for hold in holds[:2]] == ["first", "second"]
+    assert [span["name"] for span in (*holds[:2], wait)] == ["first", "second", "second"]
+    assert len({hold["tid"] for hold in holds} - {wait["tid"]}) == 1
     assert [event["args"]["calls"] for event in events if event["ph"] == "C"] == [1, 0, 0]
 
 

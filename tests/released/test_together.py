@@ -308,6 +308,7 @@ def test_operators_of_today_ask_and_take_in_a_group_of_both_versions(
         holder = start(cluster, first_release)(program)
         holder.hears("holds")
         assert "  where it stands it does not say" in typed(cluster, ROOT, "why", "lock")
+        assert [known["name"] for known in json.loads(typed(cluster, ROOT, "top", "--json"))["objects"]] == ["lock"]
         assert "took RLock 'lock'" in typed(cluster, ROOT, "release", "--force", "lock")
         holder.tell("release")
         holder.ends(says=("cannot release un-acquired lock",))

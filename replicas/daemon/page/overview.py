@@ -15,9 +15,10 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.listing import by_urgency, chain_of, holders_of, state_of
 from dthreading.wire.rights import Rights
-from dthreading.wire.worries import worries_of
+from dthreading.wire.worries import Kind, worries_of
 from replicas.daemon.sockets.asking import Asking
 
 if TYPE_CHECKING:
@@ -53,6 +54,9 @@ LOCATED_MAX: Final = 16
 
 PATIENCE_S: Final = 0.3
 """A document waits so long for programs and other members. What they say later is in the next one."""
+
+PLACES_MAX: Final = 8
+"""Of what one program says of a thread; ours say no more."""
 
 _LIBRARY: Final = re.compile(r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]")
 
@@ -103,6 +107,8 @@ class Overview:
     def _once(self, key: object, make: Callable[[], Coroutine[Any, Any, Any]]) -> asyncio.Task[Any]:
         if key not in self._round:
             self._round[key] = self._loop.create_task(make())
+            # Whoever waits for it tells of its error. One that nobody has looked at would end the replica.
+            self._round[key].add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._round[key]
 
     def _ask(self, *question: Any) -> asyncio.Task[Any]:
@@ -118,8 +124,8 @@ class Overview:
     async def _statuses(self) -> dict[str, dict[str, Any]]:
         """Of this replica and the members that answer, by address: the leader first, and then this one."""
         own = await self._ask(self._own, "status")
-        if own is None:
-            raise ConnectionError("this replica does not answer itself")
+        if own is None or not own["cluster"]:
+            raise ConnectionError("this replica is in no group yet")
         away = {own["replica"], *self._watching.silent()}
         others = [address for address, replica in zip(own["servers"], own["ids"], strict=True) if replica not in away]
         said = await self._latest({(address, "status"): self._ask(address, "status") for address in others})
@@ -141,7 +147,9 @@ class Overview:
         endangered = await self._listed(statuses, "endangered", LISTED_MAX, view.namespaces)
         deadlocks = list(_deadlocks(best.get("deadlocks", ()), may))
         objects = _objects(by_urgency(found), busiest, deadlocks, view)
-        await self._locate(objects, list(statuses))
+        await self._locate(
+            objects, [at for at, status in statuses.items() if status["cluster"] and "version" in status]
+        )
         now_s = time.time()
         document = {
             "at": now_s,
@@ -166,7 +174,7 @@ class Overview:
         parties = [holder for known in full for each in (known, *known["chain"]) for holder in each["holders"][:1]]
         parties += [waiter for known in full for waiter in known["waiters"][: 8 if known["is_open"] else 1]]
         parties += [holder for known in objects for holder in known["holders"] if holder.get("for_s")]
-        threads = dict.fromkeys((party["session"], party["thread"]) for party in parties if party.get("thread"))
+        threads = dict.fromkeys((party["session"], party["thread"]) for party in parties if party.get("thread", 0) > 0)
         asked = {one: self._once(one, partial(self._where, servers, *one)) for one in list(threads)[:LOCATED_MAX]}
         said = await self._latest(asked)
         for party in parties:
@@ -177,7 +185,7 @@ class Overview:
         """Only the replica that a program is connected to can ask it."""
         for server in servers:
             if (places := await self._asking.ask(server, "where", session, thread)) is not None:
-                return places[0] if places else ()
+                return [place[-PLACE_CHARACTERS_MAX:] for place in places[0][:PLACES_MAX]] if places else []
         return None
 
 
@@ -240,6 +248,7 @@ def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
     return {
         **{key: known[key] for key in ("kind", "namespace", "name", "waiting", "fault")},
         "state": state_of(known),
+        "is_kept": bool(known.get("kept")),
         "holders": holders_of(known),
         "waiters": [dict(waiter) for waiter in known["waiters"][:waiters]],
     }
@@ -250,7 +259,7 @@ def _worries(statuses: dict[str, Any], now_s: float) -> list[str]:
     texts: dict[object, str] = {}
     for status in statuses.values():
         for worry in worries_of(status, now_s):
-            if worry.kind != "deadlock":
+            if worry.kind is not Kind.DEADLOCK:
                 texts.setdefault(worry.about[0] or worry.text, worry.text)
     return list(texts.values())
 

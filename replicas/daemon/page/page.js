@@ -89,7 +89,7 @@ function chain(object) {
   const steps = [object, ...object.chain];
   return h("ol.chain", steps.map((each, at) => {
     const [holder, ...others] = each.holders;
-    const lead = at ? ["which waits for ", named(each), ", held"] : "Held";
+    const lead = at ? ["which waits for ", named(each), ", held"] : each.is_kept ? "Kept" : "Held";
     if (!holder) return h("li", h("p", lead, " by nobody"));
     return h(at === steps.length - 1 ? "li.root" : "li",
       h("p", lead, lasting(holder) && [" for ", h("b", lasting(holder))], " by ", program(holder),
@@ -170,7 +170,7 @@ function row(object, longest) {
         bar(object.waiting / longest, object.is_stuck),
         h("span.faint", lasting(object.waiters[0]))]),
       h("span.holder", object.fault && h("span.tag.bad", "broken"), holder ? [
-        h("span", h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", isSilent(holder)),
+        h("span", object.is_kept ? h("span.faint", "kept by ") : h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", isSilent(holder)),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], lasting(holder)),
       ] : h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
     isOpen && details(object));
