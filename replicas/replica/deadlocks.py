@@ -93,7 +93,7 @@ class Deadlocks:
             return
         blocked = Blocked(Waits(said.session, tuple(waits), said.takers[:PROBED_MAX]), tuple(slots))
         self.peer_said(blocked)
-        if machine.limits.machine_version >= BLOCKED_SINCE:
+        if self._paxos.has_peers and machine.limits.machine_version >= BLOCKED_SINCE:
             output.send_now += [(one, blocked) for one in self._paxos.configuration.ids if one != self._paxos.replica]
 
     def peer_said(self, blocked: Blocked) -> None:

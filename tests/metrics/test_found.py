@@ -15,7 +15,7 @@ import yaml
 
 from dthreading.commands.finding import signature
 from dthreading.testing import slow_disk
-from dthreading.wire.messages import Call, Keepalive, Reply, Status
+from dthreading.wire.messages import Call, Keepalive, Reply, Status, Wait, Waits
 from replicas.daemon.metrics.table import METRICS, PREFIX
 from replicas.storage.disk import LOCK_NAME
 from tests.commands.typed import run
@@ -117,6 +117,18 @@ def a_lock_with_a_long_line_that_stands_still(group: Watched) -> None:
         group.until("DthreadingStuckLock", before, 0.5)
         named = {dict(labels)["name"]: value for labels, value in group.look()["dthreading_object_line"].items()}
         assert named["crowded"] == 109
+        raw.call(handle, "release", None)
+
+
+def a_thread_that_waits_for_itself(group: Watched) -> None:
+    before = group.look()
+    with session(group) as raw:
+        handle = raw.attach("Lock", "twice")
+        raw.call(handle, "acquire", True, 1)
+        raw.say(Call(raw.session, 1, 1, handle, "acquire", (True, 1), False))
+        waits = Waits(raw.session, (Wait(1, 1, 1, False, False, ("mill.py:7",)),), ())
+        group.until("DthreadingDeadlock", before, act=lambda: raw.say(waits))
+        assert any(group.seen[f"{PREFIX}deadlocks_total"].values())
         raw.call(handle, "release", None)
 
 
@@ -235,6 +247,7 @@ def elections(group: Watched) -> None:
 STORIES = (
     nothing_is_found_where_nothing_is_wrong,
     a_lock_with_a_long_line_that_stands_still,
+    a_thread_that_waits_for_itself,
     a_limit_that_was_reached,
     a_program_that_falls_silent,
     a_disk_that_gets_slower,
