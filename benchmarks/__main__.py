@@ -37,6 +37,7 @@ NAMES = (
     "newcomer",
     "opcodes",
     "private",
+    "kept",
     "coroutines",
     "objects",
     "traffic",

@@ -110,7 +110,7 @@ class _Worker:
     """A `benchmarks.worker` on that host."""
 
     def __init__(self, machine: Machine, servers: str) -> None:
-        here = {"DTHREADING_SERVERS": servers, "DTHREADING_NAMESPACE": "bench"}
+        here = {"DTHREADING_SERVERS": servers, "DTHREADING_NAMESPACE": "bench", "DTHREADING_KEEP_LOCKS": "0"}
         obeys = "import logging; logging.disable(); from benchmarks.worker import Client, obey; obey(Client())"
         self._program = machine.start("python", "-c", obeys, env=here)
 

@@ -27,6 +27,7 @@ __all__ = [
     "configure",
     "current",
     "is_configured",
+    "is_on",
     "unbind",
 ]
 
@@ -42,6 +43,7 @@ OnLost: TypeAlias = Callable[[Lost], object] | str | None
 
 SERVERS_VARIABLE: Final = "DTHREADING_SERVERS"
 NAMING_VARIABLE: Final = "DTHREADING_NAMING"
+KEEP_VARIABLE: Final = "DTHREADING_KEEP_LOCKS"
 
 
 ON_LOST_WORDS: Final = ("interrupt", "exit")
@@ -113,6 +115,10 @@ SETTINGS: Final = (
         "", "DTHREADING_REDELIVER", "0 or 1", "0",
         "Whether items whose getter's session ends before task_done() go back to the head of every Queue.",
     ),
+    Setting(
+        "", KEEP_VARIABLE, "0 or 1", "1",
+        "Whether a lock that is used busily stays in its process while no other process knows it.",
+    ),
 )  # fmt: skip
 
 
@@ -136,6 +142,7 @@ class Settings(NamedTuple):
     """In place of the secret."""
     on_lost: OnLost = None
     on_deadlock: str = "warn"
+    keep_locks: bool = True
 
     @property
     def embedded(self) -> bool:
@@ -257,6 +264,14 @@ def is_configured() -> bool:
     return not _bound.embedded if _bound is not None else "servers" in _given or SERVERS_VARIABLE in os.environ
 
 
+def is_on(variable: str, *, default: bool) -> bool:
+    """What a switch of the environment says."""
+    value = os.environ.get(variable, "")
+    if value not in {"", "0", "1"}:
+        raise ValueError(f"{variable} must be 0 or 1, not {value!r}")
+    return value == "1" if value else default
+
+
 def says_nothing() -> bool:
     """Whether unnamed objects are made without a word: neither servers nor a mode of naming are configured."""
     # Every constructor asks. `os.environ` raises two errors inside before it says no; below it is a dictionary.
@@ -293,6 +308,7 @@ def _read(given: dict[str, Any], environment: Any) -> Settings:
         certificates=meanings.certificates(*(values[name][1] for name in ("tls_cert", "tls_key", "tls_ca"))),
         on_lost=_on_lost(values["on_lost"][1]),
         on_deadlock=_on_deadlock(*values["on_deadlock"]),
+        keep_locks=is_on(KEEP_VARIABLE, default=True),
     )
     if not SESSION_TTL_MS_MIN <= settings.lease * 1000 <= SESSION_TTL_MS_MAX:
         shortest, longest = SESSION_TTL_MS_MIN / 1000, SESSION_TTL_MS_MAX / 1000

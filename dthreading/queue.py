@@ -10,11 +10,11 @@ private queue hands out the very object until it is shared: see `primitives.home
 
 from __future__ import annotations
 
-import os
 import threading as _threading
 from queue import Empty, Full
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
 
+from dthreading import config
 from dthreading.connection import runtime
 from dthreading.errors import ShutDown
 from dthreading.primitives import home_simple as _home_simple  # noqa: F401 - a private SimpleQueue's class
@@ -370,7 +370,4 @@ class _PriorityQueueAtHome(HousedQueue, PriorityQueue[Any], shared=PriorityQueue
 
 
 def _redeliver_by_default() -> bool:
-    value = os.environ.get(REDELIVER_VARIABLE, "")
-    if value not in {"", "0", "1"}:
-        raise ValueError(f"{REDELIVER_VARIABLE} must be 0 or 1, not {value!r}")
-    return value == "1"
+    return config.is_on(REDELIVER_VARIABLE, default=False)

@@ -92,7 +92,8 @@ ARROWS: dict[str, tuple[str, ...]] = {
         "dthreading.config", "dthreading.wire", "dthreading.errors",
     ),
     "dthreading.queue": (
-        "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.wire", "dthreading.errors",
+        "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.config", "dthreading.wire",
+        "dthreading.errors",
     ),
     "dthreading.asyncio": (
         "dthreading.asyncio", "dthreading.queue", "dthreading.primitives", "dthreading.connection",

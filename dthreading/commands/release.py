@@ -48,6 +48,8 @@ def _release(settings: Settings, arguments: argparse.Namespace) -> int:
     if not known["holders"]:
         return refuse(f"{described(known)} is held by nobody")
     holders = " and ".join(map(who, known["holders"]))
+    if known.get("kept"):
+        return refuse(f"{described(known)} is kept by {holders}, whose threads take turns with it: --session takes it")
     if not arguments.force:
         return refuse(f"{described(known)} is held by {holders}; --force takes it away")
     order = ("release", known["namespace"], known["name"], known["fence"])

@@ -96,7 +96,7 @@ def _told(known: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[Sh
     if known.get("trouble"):
         yield f"  What it does by itself has failed: {known['trouble']}"
     for holder in known["holders"]:
-        yield f"{described(known)} is held by {who(holder)}"
+        yield f"{described(known)} is {'kept' if known.get('kept') else 'held'} by {who(holder)}"
         yield from _standing(holder)
     for each in chain:
         yield f"  which waits for {described(each)}, held by {' and '.join(map(who, each['holders'])) or 'nobody'}"

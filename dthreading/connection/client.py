@@ -20,10 +20,11 @@ from dthreading.connection import ahead, long_waits, reading
 from dthreading.connection.begun import CLOSED, Begun
 from dthreading.connection.dialing import STUCK_S
 from dthreading.connection.service import Service
-from dthreading.connection.system import check_room, monotonic, never_asleep
+from dthreading.connection.system import check_room, monotonic, never_asleep, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
 from dthreading.session import (
     Answer,
+    ClientSession,
     Deadline,
     Fate,
     Manner,
@@ -51,6 +52,9 @@ EXIT_S: Final = 1.0
 
 START_AGAIN_S: Final = 0.2
 """Between two tries of a waiting call to start the service thread, where something keeps it from that."""
+
+GIVE_WAY_S: Final = 0.00001
+"""The shortest sleep. Whoever gives the interpreter away without one has it back before another thread is awake."""
 
 _finalizing = sys.is_finalizing
 _get_ident = _thread.get_ident
@@ -80,6 +84,7 @@ class Client(Begun):
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
         within: int = 0,
+        begun: Callable[[], object] | None = None,
     ) -> Answer:
         """One operation, once. Returns its answer, or raises what it raised.
 
@@ -94,6 +99,7 @@ class Client(Begun):
             kept: called with the answer when the wait was interrupted and its verdict was waited for all the same
                 (`manner.interrupt_keeps`); the interrupt is raised after that.
             within: the session that gave what this builds on, where there is one: it is asked in no other.
+            begun: called when it is on its way, so that what is asked from then on comes behind it.
 
         Returns:
             The replica's answer. Where time runs out: the verdict of the object (False, or the error it answers a
@@ -107,7 +113,7 @@ class Client(Begun):
             stand_in = self._stand_in()
             if stand_in is not self:
                 return stand_in.call(
-                    target, operation, arguments, manner, timeout, others=others, kept=kept, within=within
+                    target, operation, arguments, manner, timeout, others=others, kept=kept, within=within, begun=begun
                 )
         deadline = None if timeout is None and manner.parks else self._deadline(manner, timeout)
         while True:
@@ -122,6 +128,8 @@ class Client(Begun):
                 call.within = within
             try:
                 self._begin(call)
+                if begun is not None:
+                    begun()
                 if not self._wait(call, deadline) and not self._verdict(call, deadline):
                     return _WITHOUT
                 session = call.session
@@ -209,6 +217,25 @@ class Client(Begun):
             self._service.stop()
         if self._inner is not None:
             self._inner.close()
+
+    # --- for locks that stay in this process (`keeping`)
+
+    def keeps_in(self) -> ClientSession | None:
+        """The session in which a lock may be kept; None: the user wants none kept, or no thread would give it back."""
+        service = self._service
+        return service.session if self.settings.keep_locks and service.threaded and not self.closed else None
+
+    def add_duty(self, duty: Callable[[float], float | None]) -> None:
+        """See `Service.duties`."""
+        self._service.add_duty(duty)
+
+    def sleep_on(self, wake: _thread.LockType, seconds: float) -> None:
+        """Until another thread releases it, or for so long."""
+        wake.acquire(True, seconds)
+
+    def give_way(self) -> None:
+        """Lets other threads run."""
+        sleep(GIVE_WAY_S)
 
     # --- calls inside the service thread: the collector has run a finalizer there, or a handler of the logger uses a
     # queue of ours. Nobody would read the answer.

@@ -90,6 +90,8 @@ class Dialer:
         connect: Callable[..., Link] | None = None,
         fresh: Callable[[], bytes] = fresh_nonce,
     ) -> None:
+        self.recalled: set[int] = set()
+        """Kept locks that the group wants back, until the service thread has seen to them."""
         self.link: Link | None = None
         """The connection on which the session is taken up."""
         self.trouble: DThreadingError | None = None
@@ -287,6 +289,8 @@ class Dialer:
                 self._route.told(addresses)
             case wire.MoveOn(reason=reason):
                 link.broken = f"{link.name} sends its clients on: {reason}"
+            case wire.Recall(token=token):
+                self.recalled.add(token)
             case wire.Where():
                 link.outbox.append(frame(encode(stands(message))))
             case wire.Probe() if session is not None and session.ready:

@@ -94,6 +94,9 @@ class Service(Served):
         self._keeper = reading.Keeper()
         self._stumbles = Stumbles(self.dialer, clock)
         self._news: list[PendingCall] = []
+        self.duties: list[Callable[[float], float | None]] = []
+        """Called with the time in each turn. Each says when it wants the next one at the latest; None: it is done."""
+        self.duties_at = NEVER
         self._opened: deque[Any] = deque()
         """Locks of threads that wait for any session at all."""
 
@@ -133,6 +136,10 @@ class Service(Served):
     def when_open(self, lock: Any) -> None:
         """Release `lock` once there is a session."""
         self._ask(self._open, lock)
+
+    def add_duty(self, duty: Callable[[float], float | None]) -> None:
+        """One more of `duties`."""
+        self._ask(self.duties.append, duty)
 
     def _ask(self, action: Callable[[Any], None], argument: Any) -> None:
         self._requests.append((action, argument))
@@ -209,12 +216,24 @@ class Service(Served):
             self._keeper.crowd(now)
         if session is not None:
             session.tick(now)
+            if self.duties:
+                self._do_duties(now)
             if not session.in_doubt(now):
                 self._reporter.report(session)
             self._reporter.report_silence(session, now, self.dialer.trouble)
         self.dialer.tend(session, now)
         self._pass_on(session)
         return session
+
+    def _do_duties(self, now: float) -> None:
+        self.duties_at = NEVER
+        for duty in self.duties.copy():
+            at = duty(now)
+            if at is None:
+                self.duties.remove(duty)
+            else:
+                self.duties_at = min(self.duties_at, at)
+        self.dialer.recalled.clear()
 
     def _listen(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
         """Sleeps until something comes or is due, and takes it in; goes on with that while nothing but answers comes,
@@ -244,7 +263,7 @@ class Service(Served):
         link = self.dialer.current
         if self._requests or (link is not None and (link.broken is not None or link.inbox)):
             return 0.0
-        due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at)
+        due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.duties_at)
         if session is not None:
             due = min(due, session.next_at(now))
         if self.aside is not None:

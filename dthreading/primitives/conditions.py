@@ -202,6 +202,8 @@ class Condition(Proxy):
         self.notify_all()
 
     def _notify(self, n: int) -> None:
+        if self._proxy_target.known and self._lock._is_held_locally():
+            return  # nobody waits: a lock is not kept while anybody does
         thread, hold = self._held("cannot notify on un-acquired lock")
         lock = self._lock._proxy_target
         self._ask("notify", (lock, thread, n, None if hold is None else hold.fence), RELEASE, None, (lock,))
@@ -219,6 +221,8 @@ class Condition(Proxy):
             hold = self._lock._proxy_holds.of_anybody(thread)
             if hold is None and self._lock._proxy_holds.inherited:
                 raise RuntimeError(complaint)  # our parent held it when it forked us
+            if hold is None:
+                self._lock.locked()  # a process that keeps it has to say whether anybody holds it
         if hold is not None:
             self._lock._check_valid(hold)
         return thread, hold

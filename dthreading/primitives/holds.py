@@ -10,12 +10,16 @@ whoever has it by then.
 import os
 import sys
 import threading
+from collections.abc import Iterator
 from types import CodeType, FrameType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dthreading.primitives.records import Record, is_own, outliving
 
-__all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
+__all__ = ["USES", "Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
+
+USES: Final = 50
+"""After so many in a row the process asks to keep a lock. Fewer are not worth it."""
 
 
 class Hold(NamedTuple):
@@ -33,7 +37,7 @@ class Hold(NamedTuple):
 class Holds(Record):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "inherited", "unwound")
+    __slots__ = ("_by_thread", "counted_since", "inherited", "local", "unwound", "uses_left", "uses_needed")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -44,14 +48,28 @@ class Holds(Record):
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
+        self.local: Any = None
+        """The `LocalLock`, while this process keeps the lock. Who holds it there comes on record when that closes."""
+        self.uses_needed, self.uses_left = USES, 1
+        self.counted_since = float("-inf")
+
+    def count_anew(self) -> None:
+        """The uses so far are no reason to keep it."""
+        self.uses_left = self.uses_needed
+
+    def local_for(self, thread: int) -> Any:
+        """The `LocalLock`, unless `thread` has a hold of the group to end first, lost or not."""
+        return None if thread in self._by_thread else self.local
 
     def of(self, thread: int) -> Hold | None:
-        """What `thread` holds, by our record."""
+        """What `thread` holds, by our record. A local hold is the group's from here on."""
+        if (local := self.local) is not None and local.fence and thread not in self._by_thread:
+            local.close()
         return self._by_thread.get(thread)
 
     def of_anybody(self, thread: int) -> Hold | None:
         """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
-        own = self._by_thread.get(thread)
+        own = self.of(thread)
         if own is not None:
             return own
         return max([hold for hold in list(self._by_thread.values()) if is_own(hold.session)], default=None)
@@ -69,6 +87,12 @@ class Holds(Record):
         if self._outlives_proxies:
             outliving.add(self)
 
+    def note_once(self, holds: Iterator[tuple[int, Hold]]) -> None:
+        """The same for several threads that share `holds`: one step, so that none notes what is released by then."""
+        self._by_thread.update(holds)
+        if self._by_thread and self._outlives_proxies:
+            outliving.add(self)
+
     def forget(self, hold: Hold) -> None:
         """It was given back, by whatever thread."""
         for thread, other in list(self._by_thread.items()):
@@ -79,12 +103,19 @@ class Holds(Record):
             if self._by_thread and self._outlives_proxies:
                 outliving.add(self)
 
+    def stop_keeping(self) -> None:
+        if (local := self.local) is not None:
+            local.close()
+        self.local, self.uses_left, self.counted_since = None, 1, float("-inf")
+
     def leave_to_parent(self, forker: int) -> None:
+        self.stop_keeping()
         self.inherited = self.inherited or bool(self._by_thread)
         self.unwound = self.unwound or forker in self._by_thread
         self.forget_all()
 
     def forget_all(self) -> None:
+        self.stop_keeping()
         self._by_thread.clear()
         outliving.discard(self)
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, ClassVar
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives.holds import Hold
+from dthreading.primitives.local import ANYBODY, Turn
 from dthreading.primitives.ownable import Ownable
 from dthreading.session.calls import RELEASE, RESTORE
 
@@ -39,6 +40,10 @@ class Lock(Ownable):
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
             _thread.allocate_lock().acquire(blocking, timeout)
+        if self._proxy_settled and self._proxy_holds.local is not None:
+            thread = runtime.thread_token()
+            if (local := self._proxy_holds.local_for(thread)) is not None:
+                return self._acquire_local(local, thread, 0, blocking, timeout)
         return self._acquire(blocking, timeout)
 
     def release(self) -> None:
@@ -52,7 +57,10 @@ class Lock(Ownable):
         """
         hold = None
         if self._proxy_settled:
-            hold = self._proxy_holds.of_anybody(runtime.thread_token())
+            thread, holds = runtime.thread_token(), self._proxy_holds
+            if holds.local is not None and (local := holds.local_for(thread)) and self._release_local(local, ANYBODY):
+                return
+            hold = holds.of_anybody(thread)
         if hold is None:  # a lock used as a signal: somebody else has acquired it
             if not self._is_left_to_parent():
                 self._ask("release", (None,), RELEASE)
@@ -75,7 +83,7 @@ class Lock(Ownable):
             self._proxy_holds.forget(hold)  # another process released it meanwhile
             raise
         except BaseException:  # Ctrl-C, or what a signal handler raises
-            self._finish_release(runtime.thread_token(), hold)
+            self._finish_release(thread, hold)
             raise
 
     def _struck(self, before: Hold | None) -> None:  # noqa: ARG002 - of an RLock
@@ -119,6 +127,13 @@ class RLock(Ownable):
             _thread.RLock().acquire(blocking, timeout)
         if not self._proxy_settled:
             self._proxy_settle()  # this thread may have it by another proxy
+        if self._proxy_holds.local is not None:
+            thread = runtime.thread_token()
+            if (local := self._proxy_holds.local_for(thread)) is not None:
+                if (turn := local.holder(thread)) is not None:
+                    return self._acquire_local(local, thread, turn[2] + 1, blocking, timeout)
+                if not local.is_closed:
+                    return self._acquire_local(local, thread, 0, blocking, timeout)
         hold = self._own_hold()
         if hold is None or (hold.left >= hold.depth and not self._is_owned()):
             return self._acquire(blocking, timeout)
@@ -142,6 +157,9 @@ class RLock(Ownable):
             LockLost: our lease ended while we held it, or we were forked under it: it is our parent's.
 
         """
+        local = self._proxy_holds.local if self._proxy_settled else None
+        if local is not None and self._release_local(local, runtime.thread_token()):
+            return
         hold = self._own_hold()
         if hold is None:
             if self._is_left_to_parent():
@@ -168,13 +186,17 @@ class RLock(Ownable):
             self._finish_release(thread, hold)
             raise
 
-    def _check_entered(self) -> Hold | None:
-        return self._own_hold()
+    def _check_entered(self) -> Hold | Turn | None:
+        return self._own_turn() or self._own_hold()
 
-    def _struck(self, before: Hold | None) -> None:
+    def _struck(self, before: Hold | Turn | None) -> None:
         # What is on record may be an outer `with`'s by now.
         hold = self._own_hold()
-        if hold is not None and before in {None, hold}:
+        if hold is None:
+            return
+        if before is not None and not isinstance(before, Hold):
+            before = hold._replace(depth=1, left=0, inner=before[2])
+        if before in {None, hold}:
             self._give_back()
 
     def _leave_inner(self, thread: int, hold: Hold) -> None:
@@ -195,6 +217,10 @@ class RLock(Ownable):
         else:
             self._proxy_holds.forget(hold)
 
+    def _own_turn(self) -> Turn | None:
+        local = self._proxy_holds.local if self._proxy_settled else None
+        return None if local is None else local.holder(runtime.thread_token())
+
     def _own_hold(self) -> Hold | None:
         return self._proxy_holds.of(runtime.thread_token()) if self._proxy_settled else None
 
@@ -209,6 +235,8 @@ class RLock(Ownable):
     # --- what Condition, of the standard library as well, and concurrent.futures ask of an RLock
 
     def _is_owned(self) -> bool:
+        if self._is_held_locally():
+            return True
         hold = self._own_hold()
         return hold is not None and runtime.client().holds_are_valid(hold.session)
 

@@ -7,6 +7,8 @@ back; what a lease took is never used in silence (LockLost); `with` never hides 
 
 from __future__ import annotations
 
+import _thread
+import functools
 from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading.connection import runtime
@@ -16,6 +18,7 @@ from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives import naming
 from dthreading.primitives.entering import STRIKES_MAX, Entered
 from dthreading.primitives.holds import Hold, Holds, generation, is_in_fork, is_inherited
+from dthreading.primitives.local import ANYBODY, LocalLock, consider
 from dthreading.primitives.misplaced import not_taken
 from dthreading.primitives.naming import name_given, private_site
 from dthreading.primitives.proxy import FOR_EVER_S, at_home
@@ -24,7 +27,7 @@ from dthreading.session.calls import ACQUIRE, READ, REENTER, TRY_ACQUIRE, TRY_RE
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from dthreading.session.calls import Answer
 
@@ -99,7 +102,11 @@ class Ownable(Entered):
         raise NotImplementedError
 
     def locked(self) -> bool:
-        """Whether anybody holds it, in any process. A round trip to the group."""
+        """Whether anybody holds it, in any process. A round trip to the group, unless this process keeps it."""
+        if self._proxy_settled and (local := self._proxy_holds.local) is not None and local.fence:
+            is_held = local.holder(ANYBODY) is not None
+            if local.is_open():
+                return is_held
         return bool(self._ask("locked", (), READ).value)
 
     @property
@@ -115,7 +122,9 @@ class Ownable(Entered):
         """
         if not self._proxy_settled:
             return None
-        hold = self._proxy_holds.of_anybody(runtime.thread_token())
+        holds = self._proxy_holds
+        holds.count_anew()  # only the group has new fences
+        hold = holds.of_anybody(runtime.thread_token())
         if hold is None:
             return None
         self._check_valid(hold)
@@ -130,8 +139,43 @@ class Ownable(Entered):
                 f" {hold.fence} with it; somebody else may hold it now"
             )
 
-    def _acquire(self, blocking: bool, timeout: float, within: int = 0) -> bool:
-        """`within`: the session in which this thread holds it already."""
+    def _acquire_local(self, local: LocalLock, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+        """`outer`: how many levels this thread has there already."""
+        turn = (thread, _thread.allocate_lock(), outer)
+        since = local.clock() if timeout > 0 else 0.0
+        try:
+            granted = local.enter(turn, blocking, timeout)
+            if granted is not None:
+                return granted
+            if outer:
+                local.step_out(turn)
+                return self.acquire(blocking, timeout)
+            if timeout > 0:
+                timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another manner
+            return self._acquire(blocking, timeout, begun=functools.partial(local.step_out, turn))
+        except BaseException:
+            is_held = local.hands_over(turn)
+            local.step_out(turn)
+            if is_held and (hold := self._proxy_holds.of(thread)) is not None and hold.fence == local.fence:
+                self._give_back()
+            raise
+
+    def _release_local(self, local: LocalLock, thread: int) -> bool:
+        """False: that thread holds nothing there."""
+        turn = local.holder(thread)
+        if turn is None:
+            return False
+        try:
+            return local.leave(turn)
+        except BaseException:
+            if local.hands_over(turn):
+                self._give_back()
+            raise
+
+    def _acquire(
+        self, blocking: bool, timeout: float, within: int = 0, begun: Callable[[], object] | None = None
+    ) -> bool:
+        """`within`: the session in which this thread holds it already. `begun`: as for `Client.call`."""
         # The arguments were checked: by the interpreter's own lock, so its errors are those of the running version.
         thread = runtime.thread_token()
         if not blocking or timeout == 0:
@@ -142,11 +186,18 @@ class Ownable(Entered):
         answer: Answer | None = None
         hold: Hold | None = None
         try:
-            answer = self._ask("acquire", arguments, manner, seconds, within=within)
+            if begun is None:
+                answer = self._ask("acquire", arguments, manner, seconds, within=within)
+            else:
+                answer = runtime.client().call(self._proxy_target, "acquire", arguments, manner, seconds, begun=begun)
             if answer.value is False:
                 return False
             hold = self._hold_in(answer)
-            self._proxy_holds.note(thread, hold)
+            holds = self._proxy_holds
+            holds.note(thread, hold)
+            holds.uses_left -= 1
+            if holds.uses_left <= 0:
+                consider(holds, self._proxy_leash)
             granted = True
             return granted  # noqa: RET504 - see Entered.__enter__
         except BaseException:
@@ -154,6 +205,11 @@ class Ownable(Entered):
                 self._proxy_holds.note(thread, hold or self._hold_in(answer))
                 self._give_back()
             raise
+
+    def _is_held_locally(self) -> bool:
+        """Whether this process keeps it, and this thread holds it."""
+        local = self._proxy_holds.local if self._proxy_settled else None
+        return local is not None and local.holder(runtime.thread_token()) is not None and local.is_open()
 
     def _is_left_to_parent(self) -> bool:
         """Nothing of it is on record here. A forked child that ends comes to its parent's `finally: release()`, and to

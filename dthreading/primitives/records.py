@@ -16,7 +16,7 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from dthreading.session.calls import Target
 
-__all__ = ["Record", "forget_all", "is_own", "outliving", "record_of"]
+__all__ = ["Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
 
 
 class Record:
@@ -45,6 +45,9 @@ class Record:
     def forget_all(self) -> None:
         """Nothing stands in it any more."""
         raise NotImplementedError
+
+    def stop_keeping(self) -> None:
+        """If this process keeps the object, it goes back to the group."""
 
     def leave_to_parent(self, forker: int) -> None:
         """In a forked child, which has nothing. `forker`: the thread that it goes on with, as the parent knows it."""
@@ -90,6 +93,12 @@ def forget_all() -> None:
     """The process has nothing: its group has gone."""
     for record in list(_known.values()):
         record.forget_all()
+
+
+def stop_keeping() -> None:
+    """All locks that this process keeps go back."""
+    for record in list(_known.values()):
+        record.stop_keeping()
 
 
 def _leave_to_parent() -> None:

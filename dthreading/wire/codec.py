@@ -274,6 +274,7 @@ TAGS: Final[dict[int, type]] = {
     39: messages.Where,
     40: messages.Probe,
     41: messages.Deadlocked,
+    42: messages.Recall,
 }
 """Tags of client messages: below 100. Replicas' own are from 100 on, internal commands from 200 on."""
 

@@ -332,6 +332,12 @@ class Deadlocked(NamedTuple):
     text: str
 
 
+class Recall(NamedTuple):
+    """The lock that this session keeps under that token is wanted back. Said only to who has asked to keep one."""
+
+    token: int
+
+
 class Leader(NamedTuple):
     """Who leads now ("" when unknown). Clients prefer the leader and move to it when it suits them."""
 
@@ -372,7 +378,7 @@ Handshake: TypeAlias = Hello | Claim | Challenge | BoundChallenge | Proof | Welc
 Command: TypeAlias = Open | Resume | Close | Attach | Detach | Call | Withdraw | Acknowledge
 ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Waits | Query
 ToClient: TypeAlias = (
-    Opened | Resumed | Ended | Reply | Alive | Where | Probe | Deadlocked
+    Opened | Resumed | Ended | Reply | Alive | Where | Probe | Deadlocked | Recall
     | Leader | MoveOn | Servers | Answer | Rejected
 )  # fmt: skip
 Message: TypeAlias = Handshake | ToReplica | Stands | ToClient

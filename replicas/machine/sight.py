@@ -100,7 +100,10 @@ def _sessions(state: State, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
             "ttl_ms": session.ttl_ms,
             "epoch": session.epoch,
             "attached": len(session.handles),
-            "holds": [f"{holding.kind} {holding.name}" for holding in islice(session.stakes.values(), WAITERS_MAX)],
+            "holds": [
+                f"{holding.kind} {holding.name}{' (kept)' if holding.kept else ''}"
+                for holding in islice(session.stakes.values(), WAITERS_MAX)
+            ],
             "waits": [
                 f"{waiter.owner.kind} {waiter.owner.name}" for waiter in islice(session.waits.values(), WAITERS_MAX)
             ],

@@ -156,6 +156,12 @@ class Host(Protocol):
     def tell_parked(self, waiter: Waiter) -> None:
         """Its caller hears that it waits."""
 
+    def recall(self, session: int, token: int) -> None:
+        """That session hears that what it keeps is wanted back."""
+
+    def is_alone(self, session: int, other: Replicated) -> bool:
+        """Whether all attachments of `other` are that session's, and nothing has pinned it."""
+
     def tell_leader(self, concerned: Replicated, word: int, about: Any) -> None:
         """Something has happened that the host of a user's object is to hear of."""
 
@@ -323,6 +329,8 @@ class Replicated:
     """The bytes that it has added to `usage`, by the session that has put them."""
     tells_parked = True
     """Whether a call that parks here is known to have to wait."""
+    kept = 0
+    """The token under which its holder keeps it. Only he knows its state then, so each call goes to `defer`."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -399,6 +407,10 @@ class Replicated:
         loss with its session is as if its process had died just before it. Changes nothing.
         """
         return None
+
+    def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
+        """In the place of that operation, while it is `kept`."""
+        raise NotImplementedError
 
     def withdrawn(self, waiter: Waiter) -> None:
         """The caller's time is up and it waits for the verdict: answer it, now or later."""

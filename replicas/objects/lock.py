@@ -3,6 +3,9 @@
 
 A holder is (session, thread); the thread is a token minted by the client and means something within its session only.
 For a Lock the thread is kept for people to see: any thread of any client may release it, as in `threading`.
+
+A session that alone knows a lock may *keep* it: it is the holder, and lets its threads take turns without a word. Any
+call recalls the lock, and waits until the keeper has given it back and said whether one of its threads is inside.
 """
 
 # ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
@@ -11,7 +14,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, Release, Replicated, operation
+from replicas.objects.base import PARKED, Blockers, Caller, Host, Operation, Refused, Release, Replicated, operation
 from replicas.objects.waiting import Waiter, WaitQueue
 
 __all__ = ["Lock", "Ownable", "RLock"]
@@ -27,8 +30,9 @@ class Ownable(Replicated):
         if arguments:
             raise Refused("type", f"{self.kind}() takes no arguments")
         # Invariants: the holder's session is alive. bool(waiting) implies that there is a holder. count > 0 exactly
-        # when there is a holder. `fence` is that of the latest grant, and stays when a holder releases; it is 0 when
-        # a holder was lost and nobody followed, so that whoever names the old fence hears LockLost.
+        # when there is a holder and it is not kept. `fence` is that of the latest grant, and stays when a holder
+        # releases; it is 0 when a holder was lost and nobody followed, so that whoever names the old fence hears
+        # LockLost. While it is kept `thread` is the token, and the payload of each waiter the arguments of its call.
         self.owner: int | None = None
         self.thread = 0
         self.count = 0
@@ -44,6 +48,63 @@ class Ownable(Replicated):
     def holder(self, call: Caller) -> tuple[int, int, int, int] | None:
         """(session, thread, fence, depth) of the hold; None when it is free."""
         return None if self.owner is None else (self.owner, self.thread, self.fence, self.count)
+
+    # --- while one process alone uses it
+
+    @operation(undo=True, takes=True, since=3)
+    def keep(self, call: Caller, token: int) -> Any:
+        """Waits for its turn as `acquire` does, and answers the fence; False: others know the lock, or want it."""
+        if not token or not self.host.is_alone(call.session, self):
+            return False
+        if self.owner is not None:
+            return call.park(self.waiting, (0,), token)
+        self.kept = token
+        return self._take(call.session, token, 0)
+
+    @operation(since=3)
+    def give_back(self, call: Caller, token: int, thread: int) -> None:
+        """It is kept no more: `thread` of the keeper holds it, with the same fence; or with 0 nobody does."""
+        if self.owner == call.session and token and self.kept == token:
+            self._stop_keeping(thread)
+
+    def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
+        if operation.name == "give_back":
+            return operation.function(self, call, *arguments)
+        if operation.name == "keep":
+            return False
+        assert self.owner is not None
+        if not self.waiting:
+            self.host.recall(self.owner, self.kept)
+        return call.park(self.waiting, arguments)
+
+    def _stop_keeping(self, thread: int, *, lost: bool = False) -> None:
+        """The calls that were deferred happen in their order, as if they came now."""
+        deferred = list(self.waiting.unpark_all())
+        self.kept = 0
+        if thread:
+            self.thread, self.count = thread, 1
+        else:
+            self._pass_on()
+        if lost:
+            self.fence = 0
+        for waiter in deferred:
+            self.host.touch_session(waiter.session)
+            call = Caller(self, waiter.operation, waiter.session, waiter.lane, waiter.number)
+            try:
+                answer = waiter.operation.function(self, call, *waiter.payload)
+            except Refused as refusal:
+                waiter.refuse(refusal)
+            else:
+                if answer is not PARKED:
+                    waiter.answer(answer)
+
+    def _undo_keep(self, session: int, answer: Any) -> None:
+        if self.kept and self.owner == session and self.fence == answer:
+            self._stop_keeping(0)
+
+    def _is_keeping_refused(self, waiter: Waiter) -> bool:
+        """Of the first in line, who has left it."""
+        return waiter.operation.name == "keep" and (bool(self.waiting) or not self.host.is_alone(waiter.session, self))
 
     # --- for a Condition over this lock
 
@@ -92,12 +153,18 @@ class Ownable(Replicated):
         self.host.unstake(self.owner, self)
         self.owner, self.thread, self.count = None, 0, 0
         waiter = self.waiting.unpark()
+        while waiter is not None and self._is_keeping_refused(waiter):
+            waiter.answer(False)
+            waiter = self.waiting.unpark()
         if waiter is not None:
             self._grant(waiter)
 
     def _grant(self, waiter: Waiter) -> None:
         fence = self._take(waiter.session, waiter.thread, waiter.payload[0])
-        if waiter.owner is self:
+        if not self.count:
+            self.kept = waiter.thread
+            waiter.answer(fence)
+        elif waiter.owner is self:
             waiter.answer(self._granted(waiter, fence))
         else:
             waiter.owner.reacquired(waiter, fence)
@@ -108,11 +175,24 @@ class Ownable(Replicated):
 
     # --- the door's hooks
 
+    def withdrawn(self, waiter: Waiter) -> None:
+        if not self.kept:
+            super().withdrawn(waiter)
+        elif waiter.operation.name == "acquire":
+            waiter.amend((False, waiter.payload[1]))  # it may be free, and then nobody has waited in vain
+
+    def dropped(self) -> None:
+        if self.kept and self.owner is not None:
+            self.host.recall(self.owner, self.kept)
+
     def session_ended(self, session: int) -> None:
         if self.owner == session:
-            self._pass_on()
-            if self.owner is None:
-                self.fence = 0
+            if self.kept:
+                self._stop_keeping(0, lost=True)
+            else:
+                self._pass_on()
+                if self.owner is None:
+                    self.fence = 0
 
     def holders(self) -> tuple[int, ...]:
         return () if self.owner is None else (self.owner,)
@@ -133,6 +213,8 @@ class Ownable(Replicated):
         return self.owner is None
 
     def sight(self) -> dict[str, Any]:
+        if self.kept:
+            return {"fence": self.fence, "thread": 0, "count": 0, "kept": True}
         return {"fence": self.fence, "thread": self.thread, "count": self.count}
 
     def dump(self) -> tuple[Any, ...]:
@@ -140,6 +222,7 @@ class Ownable(Replicated):
 
     def load(self, state: tuple[Any, ...]) -> None:
         self.owner, self.thread, self.count, self.fence = state
+        self.kept = 0 if self.count else self.thread
 
 
 class Lock(Ownable):
@@ -165,13 +248,15 @@ class Lock(Ownable):
         return (None,) if operation == "release" and self.is_held_as(session, 0, arguments[0]) else None
 
     def owned_by(self, session: int, thread: int) -> bool:
-        return self.owner is not None  # by somebody, as in the standard library
+        return self.count > 0  # by somebody, as in the standard library
 
     def _granted(self, waiter: Waiter, fence: int) -> Any:
         return fence
 
     def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
-        if self.owner == session and self.fence == answer:
+        if operation == "keep":
+            self._undo_keep(session, answer)
+        elif self.owner == session and self.fence == answer:
             self._pass_on()
 
 
@@ -224,7 +309,7 @@ class RLock(Ownable):
         return (0,) if self.is_held_as(session, thread, fence) else None
 
     def owned_by(self, session: int, thread: int) -> bool:
-        return self.owner == session and self.thread == thread
+        return self.owner == session and self.thread == thread and not self.kept
 
     def _releasing(self) -> tuple[str, tuple[Any, ...]]:
         return "release_save", (self.thread, self.fence)  # whatever its depth
@@ -239,7 +324,9 @@ class RLock(Ownable):
         return fence if waiter.operation.name == "acquire_restore" else (fence, self.count)
 
     def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
-        if operation == "acquire_restore" and self.owner == session and self.fence == answer:
+        if operation == "keep":
+            self._undo_keep(session, answer)
+        elif operation == "acquire_restore" and self.owner == session and self.fence == answer:
             self._pass_on()
         elif operation == "acquire" and answer and self.owner == session and self.fence == answer[0]:
             self.count -= 1

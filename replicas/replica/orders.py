@@ -3,7 +3,8 @@
 
 A lock is taken from its holder as he would give it back: by the very same call, said for him, with the fence of the
 hold that is meant. So replicas of all versions agree on it, whoever is next in line has the lock with a new fence, and
-the former holder's next word about it is refused. Behind it goes an entry that says who wanted that.
+the former holder's next word about it is refused. Behind it goes an entry that says who wanted that. A kept lock is
+not taken, as its keeper would go on handing it to his threads.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Orders:
             case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
                 known = machine.registry.find(namespace, name)
                 releases = [] if known is None else known.releases(fence)
-                calls = () if known is None else _calls(known, releases, machine)
+                calls = () if known is None or known.kept else _calls(known, releases, machine)
                 *others, forced = [
                     commands.Forced(one.session, namespace, name, one.fence, by) for one in releases
                 ] or [commands.Forced(0, namespace, name, fence, by)]

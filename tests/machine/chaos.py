@@ -265,7 +265,8 @@ def check(machine: Machine) -> None:
 def _check_object(known: object) -> None:
     match known:
         case Ownable():
-            assert (known.owner is None) == (known.count == 0)
+            assert (known.owner is None or bool(known.kept)) == (known.count == 0)
+            assert known.kept in {0, known.thread}
             assert known.owner is not None or not known.waiting
         case Semaphore():
             assert known.available >= 0

@@ -37,6 +37,7 @@ SIMULATIONS: Final = {
     "read_write": ("read-write",),
     "deadlocks": ("deadlocks",),
     "database": ("database",),
+    "keeping": ("keeping",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no world has name servers

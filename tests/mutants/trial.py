@@ -121,6 +121,12 @@ def _database() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.DATABASE)
 
 
+def _keeping() -> Callable[[int], Any]:
+    """Those in which locks stay in their processes."""
+    running = importlib.import_module("tests.sim.running")
+    return lambda seed: running.run_group(seed, running.KEEPING)
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.sim.directory").Directory
     return lambda seed: directory(seed).run()
@@ -138,6 +144,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "database": _database,
     "read-write": _read_write,
     "deadlocks": _deadlocks,
+    "keeping": _keeping,
 }
 
 

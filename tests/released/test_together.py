@@ -206,6 +206,37 @@ def test_clients_of_both_versions_share_objects(
         taken_up(holder, fence, start(cluster, tree))
 
 
+BUSY = """
+    lock = threading.Lock(name="busy")
+    for _ in range(150):
+        with lock:
+            pass
+    say("busy")
+    while True:
+        with lock:
+            pass
+"""
+
+
+def test_released_replicas_refuse_to_leave_a_lock_with_a_program(
+    released: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """It goes on as ever, and says nothing of that."""
+    with group(released, memory=True) as cluster:
+        program = start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None)
+        program.hears("busy")
+        assert not program.complaints()
+
+
+def test_a_released_program_recalls_a_kept_lock(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+    with group(ROOT, memory=True) as cluster:
+        start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None).hears("busy")
+        cluster.until(lambda: objects(cluster)["busy"].get("kept"))
+        visitor = start(cluster, released)('say(threading.Lock(name="busy").acquire()); told()', script="visitor")
+        visitor.hears("True")
+        cluster.until(lambda: objects(cluster)["busy"]["waiting"] == 1)
+
+
 SNAPSHOTS_OFTEN = """
 import sys
 from replicas.cli import main

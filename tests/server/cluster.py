@@ -86,8 +86,11 @@ class Cluster(Group):
         return load_keys(self.secret_file).first.secret
 
     def client_environment(self, **more: str) -> dict[str, str]:
-        """The whole environment of a client process of this group."""
-        return {**self.terms.environment, **self.environment(DTHREADING_SERVERS=self.servers), **more}
+        """The whole environment of a client process of this group. It keeps no locks, unless `more` says so: a loop of
+        pairs is how tests and benchmarks give a group work.
+        """
+        given = self.environment(DTHREADING_SERVERS=self.servers, DTHREADING_KEEP_LOCKS="0")
+        return {**self.terms.environment, **given, **more}
 
     def leader(self, timeout_s: float = READY_S) -> Any:
         """The replica that leads, as most of the running ones see it."""

@@ -100,6 +100,8 @@ class Plan(NamedTuple):
     """Where there are none, the group knows of no users' classes."""
     programs: bool = False
     """Its clients run programs as users write them (see programs_world.py)."""
+    keeping: bool = False
+    """And those use locks that stay in their processes (see keeping_world.py)."""
     coroutines: bool = False
     read_write: bool = False
     """And those are of asyncio (see coroutines_world.py)."""

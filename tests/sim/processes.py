@@ -15,8 +15,9 @@ from typing import Any, Final
 from dthreading import config
 from dthreading.config import Settings
 from dthreading.connection import reading, runtime
-from dthreading.connection.client import Client
+from dthreading.connection.client import GIVE_WAY_S, Client
 from dthreading.connection.service import Service
+from dthreading.connection.serving import NEVER
 from dthreading.connection.threads import rename
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives import records
@@ -88,6 +89,14 @@ class _Client(Client):
             self._process.sleep(most_s, call.wake)
             call.wake.acquire(False)
 
+    def sleep_on(self, wake: _thread.LockType, seconds: float) -> None:
+        if not wake.acquire(False):
+            self._process.sleep(seconds, wake)
+            wake.acquire(False)
+
+    def give_way(self) -> None:
+        self._process.sleep(GIVE_WAY_S)
+
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
         if self._process.alive:  # else there is nobody to wait for the verdict
             super()._keep(call, kept)
@@ -106,16 +115,22 @@ class Process(SimulatedClient):
 
     Args:
         undone: is told of each call that its thread takes for never done: it asks again, or was told so.
+        keep_locks: as the setting.
 
     """
 
-    def __init__(self, undone: Callable[[PendingCall], None], *arguments: Any, **named: Any) -> None:
+    def __init__(
+        self, undone: Callable[[PendingCall], None], *arguments: Any, keep_locks: bool = False, **named: Any
+    ) -> None:
         super().__init__(*arguments, **named)
         self.undone = undone
-        settings = Settings(servers=("simulated:1",), namespace="simulated", lease=self._ttl_ms / 1000)
+        settings = Settings(
+            servers=("simulated:1",), namespace="simulated", lease=self._ttl_ms / 1000, keep_locks=keep_locks
+        )
         self._service = _Service(self, settings, self._call_service)
         self._called = False
         """The service thread is about to look around."""
+        self._duties_at = NEVER
         self._lost = 0
         """How many sessions were followed by another."""
         self._strands: list[Strand] = []
@@ -178,6 +193,10 @@ class Process(SimulatedClient):
         """Those that its service thread has noticed: what is asked now goes through the session after them."""
         return self._lost + self.session.over
 
+    def forget(self, target: Target) -> None:
+        """As if its last proxy had gone."""
+        self._service.detach(target)
+
     def saw(self, what: str) -> None:
         """Something happened that should happen sometimes."""
         self._kernel.seen[what] += 1
@@ -228,9 +247,13 @@ class Process(SimulatedClient):
             strand.go_on()
         if strand.over:
             self._strands.remove(strand)
+        self._let_woken_run()
 
     def _tell_news(self) -> None:
         reading.tell(self._news, self._service._reporter.refused)
+        self._let_woken_run()
+
+    def _let_woken_run(self) -> None:
         for strand in self._strands:
             if strand.awaits is not None and not strand.awaits.locked():
                 strand.awaits = None
@@ -258,3 +281,8 @@ class Process(SimulatedClient):
         self._tell_news()
         self.line.flush()
         self._plan(now)
+        if self._duties_at <= now:
+            self._duties_at = NEVER
+        if self._service.duties_at < self._duties_at:
+            self._duties_at = self._service.duties_at
+            self._kernel.at(int((self._duties_at - now) * 1e6 / self._rate) + 1_000, self._call_service)

@@ -51,6 +51,7 @@ class ProgramsWorld(World):
     """See above."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
+    keep_locks = False
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
@@ -82,6 +83,7 @@ class ProgramsWorld(World):
             ttl_ms=TTL_MS,
             name=f"{part.name}.{life}",
             rate=RATES[0] if self._at_the_edge else None,
+            keep_locks=self.keep_locks,
         )
         self.clients.append(process)
         self.everyone.append(process)

@@ -39,7 +39,8 @@ def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.replay", description=__doc__)
     parser.add_argument(
-        "what", choices=("group", "programs", "coroutines", "read-write", "deadlocks", "database", "consensus")
+        "what",
+        choices=("group", "programs", "coroutines", "read-write", "deadlocks", "database", "keeping", "consensus"),
     )
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
@@ -93,6 +94,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
         read_write=options.what == "read-write",
         deadlocks=options.what == "deadlocks",
         database=options.what == "database",
+        keeping=options.what == "keeping",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

@@ -6,7 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.sim import coroutines_world, database_world, deadlocks_world, mishaps, read_write_world, wishes, workloads
+from tests.sim import (
+    coroutines_world,
+    database_world,
+    deadlocks_world,
+    keeping_world,
+    mishaps,
+    read_write_world,
+    wishes,
+    workloads,
+)
 from tests.sim.classes import VERSIONS
 from tests.sim.classes_world import ClassesWorld
 from tests.sim.guarded_world import GuardedWorld
@@ -47,6 +56,8 @@ class Options(NamedTuple):
     """And for those that deadlock."""
     database: bool = False
     """The same for worlds whose log a database keeps."""
+    keeping: bool = False
+    """The same for programs that keep their locks."""
 
     def plan(self, seed: int) -> Plan:
         """The world of a seed."""
@@ -56,6 +67,8 @@ class Options(NamedTuple):
             return read_write_world.plan_of(seed).without(self.without)
         if self.deadlocks:
             return deadlocks_world.plan_of(seed).without(self.without)
+        if self.keeping:
+            return keeping_world.plan_of(seed).without(self.without)
         if self.coroutines:
             return coroutines_world.plan_of(seed).without(self.without)
         if self.programs:
@@ -71,7 +84,7 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this world again."""
-        kinds = ("read_write", "deadlocks", "database", "coroutines", "programs")
+        kinds = ("read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
         what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
@@ -88,6 +101,7 @@ COROUTINES = Options(coroutines=True)
 DATABASE = Options(database=True)
 READ_WRITE = Options(read_write=True)
 DEADLOCKS = Options(deadlocks=True)
+KEEPING = Options(keeping=True)
 
 
 def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
@@ -98,6 +112,8 @@ def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
         return read_write_world.ReadWriteWorld(plan, story)
     if plan.deadlocks:
         return deadlocks_world.DeadlocksWorld(plan, story)
+    if plan.keeping:
+        return keeping_world.KeepingWorld(plan, story)
     if plan.coroutines:
         return coroutines_world.CoroutinesWorld(plan, story)
     if plan.programs:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import importlib.metadata
 import json
+import os
 import secrets
 import subprocess
 import sys
@@ -27,6 +28,7 @@ class DthreadingClient(Client):
         import dthreading.queue
 
         servers, secret = endpoints
+        os.environ["DTHREADING_KEEP_LOCKS"] = "0"  # the group is what is compared
         dthreading.configure(servers=servers, secret=secret, namespace=NAMESPACE)
         self._mirror, self._queues = dthreading, dthreading.queue
 

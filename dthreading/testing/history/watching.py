@@ -185,6 +185,7 @@ class Watched:
         lock = getattr(self.watched, "_lock", self.watched)
         if not hasattr(lock, "_proxy_holds"):
             return None
+        lock._proxy_holds.count_anew()  # noqa: SLF001 - as `fence` does: each hold is to have one of its own
         hold: Hold | None = lock._proxy_holds.of(runtime.thread_token())  # noqa: SLF001 - `fence` is anybody's
         return hold
 

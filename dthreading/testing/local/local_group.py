@@ -162,6 +162,7 @@ def group() -> Iterator[LocalGroup]:
     clients: dict[str, Any] = runtime._clients  # noqa: SLF001
     own = runtime._CLIENT  # noqa: SLF001
     former = clients.get(own)
+    records.stop_keeping()
     local = LocalGroup()
     clients[own] = local.speaking
     try:

@@ -219,6 +219,7 @@ class Isolation:
     def _left(self) -> dict[tuple[int, str, str], str]:
         if not self.calls and not _has_children():
             return {}
+        records.stop_keeping()  # to the group a kept lock is held
         client = runtime._clients.get(runtime._CLIENT)
         session = link = None
         if client is not None:
@@ -235,7 +236,7 @@ class Isolation:
                 continue
             for what, verb in (("holds", "holds"), ("waits", "waits for")):
                 for thing in row[what]:
-                    if (row["session"], what, thing) in self._told:
+                    if (row["session"], what, thing) in self._told or (not is_own and thing.endswith(" (kept)")):
                         continue
                     does = f"{verb} {thing}"
                     if what == "holds" and thing.partition(" ")[0] not in HELD:

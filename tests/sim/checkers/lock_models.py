@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from tests.sim.checkers.models import Caller, Model, Raises, Waiting
+from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
 
 
 class Lock(Model):
@@ -14,7 +14,7 @@ class Lock(Model):
 
     kind = "Lock"
     reads = ("locked", "holder")
-    undoable = frozenset({"acquire"})
+    undoable = frozenset({"acquire", "keep"})
 
     def made(self) -> None:
         self.holder: tuple[int, int] | None = None
@@ -25,6 +25,57 @@ class Lock(Model):
 
     def kept(self) -> bool:
         return super().kept() or self.pins > 0
+
+    @property
+    def is_local(self) -> bool:
+        """Its holder keeps it, and nobody else knows whether a thread is inside."""
+        return self.holder is not None and not self.depth
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if self.is_local and caller.operation not in {"keep", "give_back"}:
+            return self.park(caller, self.waiting, 0, arguments)
+        return super().call(caller, arguments)
+
+    def do_keep(self, caller: Caller, token: int) -> Any:
+        if self.is_local or not self._is_known_to(caller.session):
+            return False
+        if self.holder is None:
+            return self.take(caller.session, token, 0)
+        return self.park(caller, self.waiting, token, 0)
+
+    def _is_known_to(self, session: int) -> bool:
+        """And to nobody else."""
+        others = [known for id, known in self.reference.sessions.items() if id != session]
+        return not self.pins and not any(self in known.handles.values() for known in others)
+
+    def do_give_back(self, caller: Caller, token: int, thread: int) -> None:
+        if self.is_local and self.holder == (caller.session, token):
+            self._come_back(thread)
+
+    def _come_back(self, thread: int, *, lost: bool = False) -> None:
+        assert self.holder is not None
+        deferred = [*self.waiting]
+        for waiting in deferred:
+            waiting.leave()
+        self.holder, self.depth = (self.holder[0], thread), 1
+        if not thread:
+            self.pass_on()
+        if lost:
+            self.fence = 0
+        for waiting in deferred:
+            try:
+                answer = self.call(waiting.caller, waiting.data)
+            except Raises as error:
+                self.refused(waiting, error.code)
+            else:
+                if answer is not WAITS:
+                    self.told(waiting, answer)
+
+    def timed_out(self, waiting: Waiting) -> None:
+        if not self.is_local:
+            super().timed_out(waiting)
+        elif waiting.caller.operation == "acquire":
+            waiting.data = (False, waiting.data[1])
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int) -> Any:
         if self.holder is None:
@@ -56,7 +107,7 @@ class Lock(Model):
 
     def owned(self, session: int, thread: int) -> bool:
         """As a Condition asks: a Lock is owned when anybody has it."""
-        return self.holder is not None
+        return self.depth > 0
 
     def pass_on(self) -> None:
         """Free; the first in line has it, if there is one."""
@@ -64,6 +115,12 @@ class Lock(Model):
         self.reference.has_not(self.holder[0], self)
         self.holder, self.depth = None, 0
         waiting = self.first(self.waiting)
+        while waiting is not None and not waiting.data:
+            if not self.waiting and self._is_known_to(waiting.caller.session):
+                self.told(waiting, self.take(waiting.caller.session, waiting.thread, 0))
+                return
+            self.told(waiting, False)
+            waiting = self.first(self.waiting)
         if waiting is not None:
             self.grant(waiting)
 
@@ -77,10 +134,15 @@ class Lock(Model):
 
     def taken_back(self, caller: Caller, value: Any) -> None:
         if value is not False and value == self.fence and self.holder is not None and self.holder[0] == caller.session:
-            self.pass_on()
+            if self.is_local:
+                self._come_back(0)
+            elif caller.operation != "keep":
+                self.pass_on()
 
     def ended(self, session: int) -> None:
-        if self.holder is not None and self.holder[0] == session:
+        if self.is_local and self.holder is not None and self.holder[0] == session:
+            self._come_back(0, lost=True)
+        elif self.holder is not None and self.holder[0] == session:
             self.pass_on()
             if self.holder is None:
                 self.fence = 0
@@ -97,7 +159,7 @@ class RLock(Lock):
     """Its thread may take it again; nobody else may release it."""
 
     kind = "RLock"
-    undoable = frozenset({"acquire", "acquire_restore"})
+    undoable = frozenset({"acquire", "acquire_restore", "keep"})
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int) -> Any:
         if self.owned(caller.session, thread):
@@ -132,13 +194,13 @@ class RLock(Lock):
             raise Raises("runtime")
 
     def owned(self, session: int, thread: int) -> bool:
-        return self.holder == (session, thread)
+        return self.holder == (session, thread) and self.depth > 0
 
     def answer(self, operation: str, fence: Any) -> Any:
         return fence if operation == "acquire_restore" else (fence, 1)
 
     def taken_back(self, caller: Caller, value: Any) -> None:
-        if caller.operation == "acquire_restore":
+        if caller.operation != "acquire":
             super().taken_back(caller, value)
         elif value is not False and value[0] == self.fence and self.holder and self.holder[0] == caller.session:
             self.depth -= 1

@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world in which each process keeps a lock that it uses busily, and now and then asks for the other's.
+
+Threads are stopped between any two lines of what they run of a lock, and struck by Ctrl-C there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import random
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from types import FrameType
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+from unittest import mock
+
+import dthreading
+from dthreading.connection import keeping
+from dthreading.errors import GroupUnreachable, LockLost
+from dthreading.primitives import holds, local, locks, ownable
+from replicas.objects.limits import MACHINE_VERSION, Limits
+from tests.mutants.planting import PLANTED
+from tests.sim import programs_world
+from tests.sim.checkers.lock_models import Lock
+from tests.sim.plan import Part, Plan
+from tests.sim.processes import Process
+from tests.sim.programs import Program
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from tests.sim.workloads.base import Scene
+
+__all__ = ["KeepingWorld", "plan_of"]
+
+TROUBLE_US: Final = 12_000_000
+USES: Final = 3
+"""In the place of the product's number: a world has more ends of keeping for its time."""
+STOPPED_IN: Final = frozenset(module.__file__ for module in (keeping, holds, local, locks, ownable))
+PARTS: Final = ("c1", "c2")
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed. In every third one nothing goes wrong with replicas and processes."""
+    plan = programs_world.plan_of(seed)
+    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < TROUBLE_US and seed % 3)
+    return plan._replace(
+        trouble_us=TROUBLE_US,
+        delay_us=(50, 300) if seed % 2 else (100, 3_000),
+        clients=tuple(Part(name, ("locks",), 0.02) for name in PARTS),
+        mishaps=strikes,
+        moments=tuple(strike.at_us for strike in strikes),
+        keeping=True,
+    )
+
+
+class Stops:
+    """What befalls one thread between two lines."""
+
+    def __init__(self, process: Process, luck: random.Random) -> None:
+        self._process, self._luck = process, luck
+        self._lines_to_strike = -1
+
+    @contextlib.contextmanager
+    def watching(self, *, strikes: bool) -> Iterator[None]:
+        """While the body runs. `strikes`: once at most, Ctrl-C does."""
+        self._lines_to_strike = self._luck.randint(1, 120) if strikes else -1
+        before = sys.gettrace()
+        sys.settrace(self._call)
+        try:
+            yield
+        except KeyboardInterrupt:
+            self._process.saw("keeping: interrupted")
+        finally:
+            sys.settrace(before)
+
+    def _call(self, frame: FrameType, *_: object) -> Any:
+        return self._line if frame.f_code.co_filename.partition(PLANTED)[0] in STOPPED_IN else None
+
+    def _line(self, _frame: FrameType, event: str, _argument: object) -> Any:
+        if event == "line" and self._process.alive:
+            self._lines_to_strike -= 1
+            if not self._lines_to_strike:
+                raise KeyboardInterrupt
+            if self._luck.random() < 0.04:
+                self._process.sleep(self._luck.choice((0.0, 0.0002, 0.002, 0.01)))
+        return self._line
+
+
+@dataclasses.dataclass
+class Guarded:
+    """What a lock guards."""
+
+    inside: dict[Process, int] = dataclasses.field(default_factory=dict)
+    """By process, how many sessions it had lost when its thread asked."""
+    fence: int = 0
+    users: int = 0
+    """Threads between the beginning of an acquire and the end of its release."""
+    begun: int = 0
+    """How often that has begun."""
+    quiet_us: int = 0
+    """From when on nothing is left of an interrupted call."""
+
+
+class Locks(Program):
+    """Up to four threads at the lock of their process, and one that visits the others'."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._is_calm = not scene._moments
+        self._guarded = {name: Guarded() for name in PARTS}
+        self._kinds = {name: scene.kernel.luck(name).choice((dthreading.Lock, dthreading.RLock)) for name in PARTS}
+
+    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        own = process.name.partition(".")[0]
+        for _ in range(luck.choice((1, 2, 4))):
+            yield partial(self._work, process, random.Random(luck.random()), own, think_s)
+        yield partial(self._visit, process, random.Random(luck.random()), next(name for name in PARTS if name != own))
+
+    def _lock(self, name: str) -> Any:
+        lock = self._kinds[name](name=name)
+        lock._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        return lock
+
+    def _work(self, process: Process, luck: random.Random, name: str, think_s: float) -> None:
+        lock = self._lock(name)
+        told = dthreading.Condition(lock, name=f"{name} told")
+        while self.scene.busy():
+            process.sleep(luck.uniform(0.3, 1.3) if luck.random() < 0.01 else luck.uniform(0, think_s))
+            self._turn(process, luck, lock, told)
+
+    def _visit(self, process: Process, luck: random.Random, name: str) -> None:
+        lock = self._lock(name)
+        while self.scene.busy():
+            process.sleep(luck.uniform(0.3, 1.5))
+            self._turn(process, luck, lock, None)
+            process.forget(lock._proxy_target)
+
+    def _turn(self, process: Process, luck: random.Random, lock: Any, told: Any) -> None:
+        guarded, stops = self._guarded[lock.name], Stops(process, luck)
+        is_free = not guarded.users and guarded.quiet_us < self.scene.kernel.now_us and self._is_calm
+        guarded.users += 1
+        guarded.begun = begun = guarded.begun + 1
+        losses, way = process.losses, luck.random()
+        try:
+            if way < (0.8 if told else 0.3):
+                with stops.watching(strikes=way < 0.04), lock:
+                    self._hold(process, luck, lock, told, losses)
+                if way < 0.04:
+                    guarded.quiet_us = self.scene.kernel.now_us + 100_000
+                return
+            with stops.watching(strikes=False):
+                if lock.acquire(timeout=luck.choice((0, 0, 0.001, 0.1))):
+                    try:
+                        self._hold(process, luck, lock, told, losses)
+                    finally:
+                        lock.release()
+                else:
+                    assert not is_free or guarded.begun != begun, f"{process.name} was refused a free lock"
+        except (LockLost, GroupUnreachable):
+            assert not self._is_calm, "nothing has gone wrong"
+            assert process.losses or sys.exc_info()[0] is GroupUnreachable, f"{process.name} has lost no session"
+            process.saw("keeping: a lock was lost")
+        finally:
+            guarded.users -= 1
+
+    def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
+        """What is done with the lock held."""
+        guarded, way = self._guarded[lock.name], luck.random()
+        if told is not None and way < 0.01:
+            told.wait(0.01)
+        if process.losses != losses:
+            return
+        others = [other.name for other, before in guarded.inside.items() if other.alive and other.losses == before]
+        assert not others, f"{process.name} holds {lock.name}, and so does {others}"
+        guarded.inside[process] = losses
+        try:
+            if lock._proxy_holds.local is not None and lock._proxy_holds.local.holder(local.ANYBODY):
+                process.saw("keeping: a local hold")
+            process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
+            if 0.01 < way < 0.03:
+                fence = lock.fence
+                assert fence > guarded.fence or process.losses != losses, f"fence {fence} after {guarded.fence}"
+                guarded.fence = max(fence, guarded.fence)
+            elif 0.1 < way < 0.2:
+                assert lock.locked() or process.losses != losses
+            elif 0.2 < way < 0.3 and told is not None:
+                told.notify()
+            elif way > 0.7 and isinstance(lock, dthreading.RLock):
+                with lock:
+                    process.sleep(0.001)
+                assert lock._is_owned() or process.losses != losses
+        finally:
+            if guarded.inside.get(process) == losses:
+                del guarded.inside[process]
+
+
+class KeepingWorld(programs_world.ProgramsWorld):
+    """See above."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = {"locks": Locks}
+    keep_locks = True
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        with mock.patch.object(holds, "USES", USES), mock.patch.multiple(local, USES=USES, USES_MAX=2 * USES):
+            super().run()
+
+    def _all_is_well(self) -> bool:
+        """And nothing stays held, or kept."""
+        models = self.watch.reference.objects.values()
+        return super()._all_is_well() and not any(isinstance(model, Lock) and model.holder for model in models)

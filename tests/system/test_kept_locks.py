@@ -1,0 +1,310 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Locks that stay in their process while no other knows them, in real programs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from tests.server.cluster import ROOT
+from tests.system.programs import Group, Programs
+
+QUIET = ("-W", "ignore::DeprecationWarning")
+
+KEEPING = """
+    import threading as threads
+
+    def is_kept(lock):
+        local = lock._proxy_holds.local
+        return local is not None and local.fence and not local.is_closed
+
+    def hold_kept(lock):
+        "Returns with the lock held, in this process alone."
+        while lock.acquire() and not is_kept(lock):
+            lock.release()
+
+    def until_in_line(lock, count):
+        while is_kept(lock) and len(lock._proxy_holds.local._line) < count:
+            time.sleep(0.001)
+"""
+
+SPINNING = """
+    lock = threading.Lock(name="x")
+    while True:
+        with lock:
+            pass
+"""
+
+
+@pytest.fixture
+def start(start: Programs) -> Programs:
+    del start.environment["DTHREADING_KEEP_LOCKS"]
+    return start
+
+
+def keeping(lines: str) -> str:
+    return textwrap.dedent(KEEPING) + textwrap.dedent(lines)
+
+
+def command(group: Group, *words: str) -> subprocess.CompletedProcess[str]:
+    arguments = [sys.executable, "-m", "dthreading.commands", *words]
+    return subprocess.run(arguments, env=group.environment(), capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Condition"])
+def test_four_busy_threads_get_it_and_exclude_each_other(start: Programs, make: str) -> None:
+    """Though one of them always waits in the group's line at first. Most of their turns take no fence."""
+    program = start(
+        f"""
+        import threading as threads
+        lock, counter, count = threading.{make}(name="x"), threading.Lock(name="counter"), [0]
+        def work():
+            for _ in range(2000):
+                with lock:
+                    before = count[0]
+                    time.sleep(0)
+                    count[0] = before + 1
+                    getattr(lock, "notify", int)()
+        def grants():
+            with counter:
+                return counter.fence
+        while True:
+            count[0], before = 0, grants()
+            workers = [threads.Thread(target=work) for _ in range(4)]
+            [worker.start() for worker in workers], [worker.join() for worker in workers]
+            assert count == [8000]
+            if grants() - before < 800:
+                break
+        """
+    )
+    program.ends()
+
+
+def test_a_newcomer_finds_it_free_or_held_as_it_is(group: Group, start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        free, held = threading.Lock(name="free"), threading.RLock(name="held")
+        told()
+        hold_kept(held)
+        held.acquire()
+        hold_kept(free)
+        free.release()
+        say("kept")
+        told()
+        assert held._recursion_count() == 2
+        held.release()
+        say(held.fence)
+        held.release()
+        """)
+    )
+    newcomer = start(
+        """
+        say("here")
+        told()
+        held = threading.RLock(name="held")
+        say(threading.Lock(name="free").acquire(False), held.acquire(False), held.locked())
+        with held:
+            say(held.fence)
+        """,
+        script="newcomer",
+    )
+    newcomer.hears("here")
+    keeper.tell()
+    keeper.hears("kept")
+    newcomer.tell()
+    newcomer.hears("True False True")
+    group.until_waiting("held", 1)
+    keeper.tell()
+    assert int(keeper.hears()) < int(newcomer.hears())
+    keeper.ends()
+
+
+def test_those_who_wait_go_to_the_group_in_their_order(group: Group, start: Programs) -> None:
+    """A hold that lasts sends it back, so the group knows the holder's thread and who waits for it."""
+    program = start(
+        keeping("""
+        lock = threading.Lock(name="x")
+        def wait(number):
+            with lock:
+                order.append(number)
+        while True:
+            hold_kept(lock)
+            order, waiters = [], []
+            for number in range(5):
+                waiters.append(threads.Thread(target=wait, args=(number,)))
+                waiters[-1].start()
+                until_in_line(lock, number + 2)
+            if is_kept(lock):
+                break
+            lock.release()
+            [waiter.join() for waiter in waiters]
+        say("waiting")
+        told()
+        lock.release()
+        [waiter.join() for waiter in waiters]
+        say(*order)
+        """)
+    )
+    program.hears("waiting")
+    group.until(lambda: (row := group.row("x"))["waiting"] == 5 and row["thread"] and "kept" not in row)
+    program.tell()
+    program.ends(says=("0 1 2 3 4",))
+
+
+def test_a_wait_and_its_notification_meet(start: Programs) -> None:
+    program = start(
+        keeping("""
+        lock = threading.RLock(name="x")
+        ready = threading.Condition(lock, name="ready")
+        def notify():
+            with ready:
+                ready.notify()
+        notify()
+        hold_kept(lock)
+        with ready:
+            threads.Thread(target=notify).start()
+            say(ready.wait(), lock._recursion_count())
+        lock.release()
+        """)
+    )
+    program.ends(says=("True 2",))
+
+
+def test_tasks_and_threads_of_one_process_exclude_each_other(start: Programs) -> None:
+    program = start(
+        keeping("""
+        import asyncio, dthreading.asyncio
+        lock, order = threading.Lock(name="x"), []
+        async def enter():
+            async with dthreading.asyncio.Lock(name="x"):
+                order.append("task")
+        hold_kept(lock)
+        other = threads.Thread(target=asyncio.run, args=(enter(),))
+        other.start()
+        while is_kept(lock):
+            time.sleep(0.001)
+        order.append("thread")
+        lock.release()
+        other.join()
+        say(*order)
+        """)
+    )
+    program.ends(says=("thread task",))
+
+
+def test_a_forked_child_has_nothing_of_it(start: Programs) -> None:
+    """Not even in a hook that runs before ours."""
+    program = start.run(
+        [
+            *QUIET,
+            "-c",
+            "import os, time\nos.register_at_fork(after_in_child=lambda: early.append(free.acquire(False)))\n"
+            "import dthreading as threading\n"
+            + keeping("""
+            early, held, free = [], threading.Lock(name="held"), threading.Lock(name="free")
+            hold_kept(held)
+            hold_kept(free)
+            free.release()
+            reading, writing = os.pipe()
+            if not os.fork():
+                assert early == [True] and not held.acquire(False)
+                try:
+                    held.release()
+                except threading.LockLost:
+                    os.write(writing, b"!")
+                    os.read(0, 1)
+                os._exit(0)
+            os.close(writing)
+            print(os.read(reading, 1).decode(), free.acquire(False), flush=True)
+            held.release()
+            os.wait()
+            """),
+        ]
+    )
+    program.hears("! False")
+    program.tell()
+    program.ends()
+
+
+def test_a_keeper_that_stands_still_loses_it_and_hears_so(start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        lock = threading.Lock(name="x")
+        hold_kept(lock)
+        say("kept")
+        os.kill(os.getpid(), signal.SIGSTOP)
+        try:
+            lock.release()
+        except threading.LockLost:
+            say("lost", lock.acquire(False))
+        """),
+        DTHREADING_LEASE=3,
+    )
+    keeper.hears("kept")
+    other = start('threading.Lock(name="x").acquire(); say("mine"); told()')
+    other.hears("mine")
+    keeper.go_on()
+    keeper.ends(says=("lost False",), complains=None)
+
+
+def test_operators_see_that_it_is_kept_and_a_killed_keeper_has_it_no_more(group: Group, start: Programs) -> None:
+    """Force does not take it: the keeper's threads would go on taking turns."""
+    keeper = start(SPINNING, DTHREADING_LEASE=60)
+    while True:
+        group.until(lambda: group.row("x").get("kept"))
+        keeper.stop()
+        row = group.row("x")
+        said = command(group, "why", "x").stdout, command(group, "release", "x", "--force").stderr
+        if row.get("kept") and group.row("x").get("kept"):
+            break
+        keeper.go_on()
+    assert all("is kept by" in text for text in said), said
+    assert group.cluster.leader().ask("release", row["namespace"], "x", row["fence"], "a test") is False
+    assert (group.row("x")["kept"], group.row("x")["waiting"]) == (True, 0)
+    keeper.kill()
+    start('say(threading.Lock(name="x").acquire())').ends(says=("True",))
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock"])
+def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        import itertools
+        from dthreading.connection import keeping
+        from dthreading.primitives import holds, local, locks, ownable
+        from tests.tracing import interrupted_at
+        holds.USES = local.USES = local.USES_MAX = 2
+        lock = threading.{make}(name="x")
+        def use():
+            with lock:
+                if isinstance(lock, threading.RLock):
+                    with lock:
+                        pass
+        for step in itertools.count(1):
+            hold_kept(lock)
+            lock.release()
+            place = interrupted_at(step, use, [module.__file__ for module in (keeping, holds, local, locks, ownable)])
+            assert not lock.locked(), place
+            if not place:
+                break
+        say(step > 30)
+        """),
+        PYTHONPATH=ROOT,
+    )
+    program.ends(says=("True",))
+
+
+def test_it_can_be_switched_off(start: Programs) -> None:
+    program = start(
+        """
+        lock = threading.Lock(name="x")
+        for _ in range(200):
+            with lock:
+                assert lock._proxy_holds.local is None
+        """,
+        DTHREADING_KEEP_LOCKS=0,
+    )
+    program.ends()
