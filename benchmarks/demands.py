@@ -27,6 +27,7 @@ class AgainstPeer:
 
 PEERS = (
     AgainstPeer("durable pair p50, against etcd", "etcd", "W1", "p50_us", "us", 4, False),
+    AgainstPeer("pairs/s, 16 clients, against etcd", "etcd", "W2 16", "ops_per_s", "/s", 2.5, True),
     AgainstPeer("pairs/s, 16 clients, against Redis with fsync", "redis-always", "W2 16", "ops_per_s", "/s", 1, True),
     AgainstPeer("pairs/s, 64 clients, against Redis with fsync", "redis-always", "W2 64", "ops_per_s", "/s", 1, True),
     AgainstPeer("queue 4x4, against PySyncObj", "pysyncobj", "W4 4x4", "ops_per_s", "/s", 10, True),
