@@ -230,5 +230,5 @@ class Guest(SimulatedClient):
             if outcome.how == "ok":
                 yield Sleep(luck.choice((0.0, 0.01, 0.3)))
                 yield Ask(lock, "release", (outcome.value,), calls.RELEASE)
-                if self.kind.patterns and luck.random() < 0.3:
+                if self.kind.patterns and (luck.random() < 0.3 or last):
                     self.rightful.went_beyond(self, (yield Ask(beyond, "locked", (), calls.READ)))
