@@ -404,7 +404,7 @@ class Replicated:
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:  # noqa: ARG002
         """(the answer,) to a call that a leader may answer before it is chosen: one that would succeed now, and whose
-        loss with its session is as if its process had died just before it. Changes nothing.
+        loss with its session is as if its process had died just before it. Changes no state.
         """
         return None
 

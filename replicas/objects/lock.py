@@ -229,6 +229,8 @@ class Lock(Ownable):
     """`threading.Lock`. Acquired, its answer is the fence."""
 
     kind = "Lock"
+    _foreseen = 0
+    """No part of the state: the fence whose release this replica has answered early."""
 
     @operation(undo=True, takes=True)
     def acquire(self, call: Caller, blocking: bool, thread: int) -> Any:
@@ -245,7 +247,11 @@ class Lock(Ownable):
         self._pass_on()
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
-        return (None,) if operation == "release" and self.is_held_as(session, 0, arguments[0]) else None
+        """Once for each hold: of two threads that release it together, the second is to hear that it is refused."""
+        if operation != "release" or self.fence == self._foreseen or not self.is_held_as(session, 0, arguments[0]):
+            return None
+        self._foreseen = self.fence
+        return (None,)
 
     def owned_by(self, session: int, thread: int) -> bool:
         return self.count > 0  # by somebody, as in the standard library

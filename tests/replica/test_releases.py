@@ -210,3 +210,10 @@ def test_a_copy_is_not_held_twice() -> None:
     two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.lanes, 1, 1, "release", (two.fence,), True))
     assert two.call(BOB, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
     assert Reply(two.lanes - 1, 1, *DONE) in two.replies(ANN)
+
+
+def test_of_two_threads_that_release_one_hold_the_second_hears_the_log() -> None:
+    """It is to get its RuntimeError, and `on_lost` no false alarm."""
+    two = Two()
+    assert two.release() == [EARLY]
+    assert two.release() == [(Status.ERROR, ("runtime", "release unlocked lock", ()))]
