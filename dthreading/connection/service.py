@@ -340,7 +340,10 @@ class Service(Served):
     def confirm(self) -> None:
         """Waits until what was answered early is in the log, for a lease at most: nobody else would say it again."""
         session = self.session
-        calls = [] if session is None or self.closing else session.unconfirmed
+        if session is None or self.closing:
+            return
+        session.is_leaving = True
+        calls = session.unconfirmed
         if not calls or not self.threaded or self.is_served_here():
             return
         self._ask(self._keeper.crowd, self._clock())  # so that it reads now

@@ -259,8 +259,6 @@ class Lane:
     def pending(self) -> PendingCall | None:
         """The call that waits for an answer here."""
         call = self.call
-        if call is not None and call.settled:
+        if call is not None and call.unconfirmed is not None:
             call = call.unconfirmed
-            if call is not None and call.settled:
-                return None
-        return call
+        return None if call is None or call.settled else call

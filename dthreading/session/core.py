@@ -72,6 +72,8 @@ class ClientSession:
         self.why_over = ""
         self.cut_short = False
         """Whether its end has met a call that cannot simply be asked again."""
+        self.is_leaving = False
+        """Its process is ending, and would say nothing again: no early answer counts any more."""
         self.handles: dict[Target, int] = {}
         self.news = news if news is not None else []
         self._lanes = Lanes()
@@ -151,12 +153,13 @@ class ClientSession:
         return True
 
     def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
-        if reply.status != _PARKED or reply.value is None or not call.manner.early or call.unwaited:
+        if reply.status != _PARKED or reply.value is None or not call.manner.early or call.unwaited or self.is_leaving:
             call.heard(reply, now)
             return
         copy = call.copy()
-        self._lanes.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
-        call.heard(wire.Reply(reply.lane, reply.number, _OK, reply.value[0]), now)
+        if not call.settled and call.unconfirmed is None:  # else the serving thread has heard it meanwhile
+            self._lanes.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
+            call.heard(wire.Reply(reply.lane, reply.number, _OK, reply.value[0]), now)
 
     def finish(self, call: PendingCall) -> None:
         """The caller has read the answer. The lane is free for the next call, and that is the last thing done here."""

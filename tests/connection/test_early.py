@@ -90,3 +90,16 @@ def test_a_process_ends_only_when_the_log_has_it(
     fake.say(Reply(release.lane, release.number, Status.OK, None))
     ending.join()
     until(lambda: said(fake, word))
+
+
+def test_after_its_goodbye_a_process_waits_for_the_log(fake: Fake, client: Client) -> None:
+    """Handlers of `atexit` that were registered before ours run after it."""
+    client.call(ORDERS, "echo", (), READ)
+    client.say_goodbye()
+    fake.on_call = lambda _: True
+    caller = Caller(client, ORDERS, "notify", (), RELEASE)
+    until(lambda: len(said(fake, Call)) == 2)
+    call = said(fake, Call)[-1]
+    fake.say(Reply(call.lane, call.number, Status.PARKED, ("foreseen",)))
+    fake.say(Reply(call.lane, call.number, Status.OK, "logged"))
+    assert caller.result().value == "logged"

@@ -3,12 +3,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.session import ACQUIRE, RELEASE, PendingCall
 from dthreading.wire.messages import Call, Ended, Reply, Status
-from tests.session.scripted import Script, opened, target
+from tests.session.scripted import Script, opened, settled, target
+
+EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
 
 
 def released(script: Script) -> PendingCall:
@@ -52,3 +56,27 @@ def test_nothing_else_goes_on_before_the_log() -> None:
     assert not release.settled
     with pytest.raises(ProtocolError):
         script.hear(Reply(1, 1, Status.PARKED, ()))
+
+
+@pytest.mark.parametrize("step", ["copy", "heard"])
+@pytest.mark.parametrize("meanwhile", [[DONE], [EARLY, DONE]])
+def test_the_log_may_answer_while_its_caller_takes_in_the_early_answer(
+    monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]
+) -> None:
+    """On the next connection, as when a signal handler makes a call there. The process would wait a lease at exit."""
+    script, lock = opened(), target()
+    script.session.finish(settled(script, lock, 0, 1))
+    call = script.call(lock, "release", 1, manner=RELEASE)
+
+    def late(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        script.reconnect()
+        for reply in meanwhile:
+            script.hear(reply)
+        return getattr(PendingCall, step)(*arguments)
+
+    monkeypatch.setattr(PendingCall, step, late)
+    assert script.session.answered(call, EARLY, script.now)
+    assert (call.settled, call.status) == (True, Status.OK)
+    script.session.finish(call)
+    assert (script.session.lent(), script.session.unconfirmed) == (0, [])
