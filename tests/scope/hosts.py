@@ -92,6 +92,7 @@ class StandIn:
         self.proposals: list[bytes] = []
         self.entries: list[Entry] = []
         self.wake_ms = 0
+        self.has_peers = True
 
     @property
     def leader(self) -> int:
