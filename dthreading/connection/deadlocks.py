@@ -33,7 +33,8 @@ def answer(probe: Probe, session: ClientSession) -> Waits:
     """Which of those threads and tasks cannot go on, and why."""
     asked = [*probe.threads, *(thread for _, thread, _ in _takers(probe, session))]
     innermost = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - as in `threads`
-    waits = [wait for thread in dict.fromkeys(asked) for wait in _waits(thread, session, innermost)][:PROBED_MAX]
+    timed: dict[object, set[int]] = {}
+    waits = [wait for thread in dict.fromkeys(asked) for wait in _waits(thread, session, innermost, timed)][:PROBED_MAX]
     waiting = {wait.thread for wait in waits}
     # Once more: one may have given back what it had just before it came to wait.
     still = [taker for taker in _takers(probe, session) if taker[1] in waiting] if waits else []
@@ -46,16 +47,19 @@ def _takers(probe: Probe, session: ClientSession) -> Iterator[tuple[int, int, in
             yield from ((number, *taker) for taker in record(namespace, name, session.id).items())
 
 
-def _waits(thread: int, session: ClientSession, innermost: dict[int, FrameType]) -> Iterator[Wait]:
+def _waits(
+    thread: int, session: ClientSession, innermost: dict[int, FrameType], timed: dict[object, set[int]]
+) -> Iterator[Wait]:
     task = threads.task_of(thread)
     calls: list[tuple[PendingCall, list[FrameType], bool]] = []
     if (blocked := long_waits.endless.get(thread if task is None else task.get_loop())) is not None:
         call, caller = blocked
-        calls.append((call, list(threads.frames_of(caller, innermost)), task is None))
+        if not threads.is_errand(frames := list(threads.frames_of(caller, innermost))):
+            calls.append((call, frames, task is None))
     if task is not None:
         from dthreading.connection.tasks import endless_calls  # noqa: PLC0415 - it loads asyncio, as this program has
 
-        calls += [(call, frames, True) for call, frames in endless_calls(task)]
+        calls += [(call, frames, True) for call, frames in endless_calls(task, timed)]
     for call, frames, is_own in calls:
         if call.session is session and call.lane is not None and not call.settled and not call.abandoned:
             raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)

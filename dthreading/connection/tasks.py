@@ -26,12 +26,18 @@ FOLLOWED_MAX: Final = 100
 """So many tasks are followed from one: it may gather a million."""
 
 
-def endless_calls(task: asyncio.Task[Any]) -> Iterator[tuple[PendingCall, list[FrameType]]]:
-    """Those without a timeout that it awaits, itself or through other tasks; and where each was made."""
+def endless_calls(task: asyncio.Task[Any], timed: dict[Any, set[int]]) -> Iterator[tuple[PendingCall, list[FrameType]]]:
+    """Those without a timeout that it awaits, itself or through other tasks; and where each was made.
+
+    `timed` keeps from one task to the next, by loop, what its timers are to cancel: it may have very many.
+    """
+    if (loop := task.get_loop()) not in timed:
+        timed[loop] = set(map(id, _to_be_cancelled(loop)))
     for one in _reached(task, _awaited):
         for call in _in_use(one, PendingCall):
             # No timeout ends the wait of a Condition before it has its lock back.
-            if call.manner.interrupt_keeps or not any(map(_has_timeout, _reached(one, _awaiting))):
+            above = [] if call.manner.interrupt_keeps else _reached(one, _awaiting)
+            if not any(_has_timeout(future, timed[loop]) for future in above):
                 yield call, frames_in(one)
 
 
@@ -66,15 +72,35 @@ def _awaiting(future: Any) -> Iterator[Any]:
             yield owner
         elif type(owner) is asyncio.TaskGroup:
             yield getattr(owner, "_parent_task", None)
-        elif type(callback) is FunctionType and callback.__qualname__.startswith("gather."):
-            yield from (one for one in gc.get_referents(*callback.__closure__ or ()) if hasattr(one, "_children"))
+        else:
+            yield from (one for one in _closure(callback, "gather.") if hasattr(one, "_children"))
 
 
-def _has_timeout(future: Any) -> bool:
-    """Of `asyncio.timeout` or `wait_for`, which up to Python 3.11 is a callback."""
-    if any(getattr(timeout, "_timeout_handler", None) for timeout in _in_use(future, asyncio.Timeout)):
+def _to_be_cancelled(loop: Any) -> Iterator[Any]:
+    """By a timer: `task.cancel` itself, or an `asyncio.timeout` wherever that was entered. uvloop shows no timers."""
+    for timer in list(getattr(loop, "_scheduled", ())):
+        callback = getattr(timer, "_callback", None)
+        if type(owner := getattr(callback, "__self__", None)) is asyncio.Timeout:
+            yield getattr(owner, "_task", None)
+        elif getattr(callback, "__name__", "") == "cancel":
+            yield owner
+
+
+def _has_timeout(future: Any, timed: set[int]) -> bool:
+    """Of `asyncio.timeout`, of `asyncio.wait`, or of `wait_for`, which up to Python 3.11 is a callback."""
+    if id(future) in timed or any(getattr(one, "_timeout_handler", None) for one in _in_use(future, asyncio.Timeout)):
         return True
-    return any(getattr(getattr(one, "func", None), "__name__", "") == "_release_waiter" for one in _callbacks(future))
+    return any(
+        getattr(getattr(callback, "func", None), "__name__", "") == "_release_waiter"
+        or any(hasattr(one, "when") for one in _closure(callback, "_wait."))
+        for callback in _callbacks(future)
+    )
+
+
+def _closure(callback: Any, within: str) -> list[Any]:
+    """What it refers to, if it was defined within that function of asyncio's."""
+    is_that = type(callback) is FunctionType and callback.__qualname__.startswith(within)
+    return gc.get_referents(*callback.__closure__ or ()) if is_that else []
 
 
 def _callbacks(future: Any) -> list[Any]:

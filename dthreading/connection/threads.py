@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from types import FrameType
 
 __all__ = [
-    "Ticket", "coroutines_of", "frames_in", "frames_of", "is_entering", "new_token", "places", "rename", "renumber",
-    "stands", "task_of", "thread_token", "token_of", "token_of_anybody",
+    "Ticket", "coroutines_of", "frames_in", "frames_of", "is_entering", "is_errand", "new_token", "places", "rename",
+    "renumber", "stands", "task_of", "thread_token", "token_of", "token_of_anybody",
 ]  # fmt: skip
 
 PLACES_MAX: Final = 8
@@ -165,6 +165,14 @@ def places(frames: Iterable[FrameType]) -> tuple[str, ...]:
 def is_entering(frames: Iterable[FrameType]) -> bool:
     """Whether they wait at the beginning of a `with`."""
     return any(frame.f_code.co_name in {"__enter__", "__aenter__"} for frame in itertools.takewhile(_is_ours, frames))
+
+
+def is_errand(frames: Iterable[FrameType]) -> bool:
+    """Whether a pool's thread makes this one call for another, as in `to_thread(lock.acquire)`: what it has taken in
+    that way is not its own to release.
+    """
+    caller = next(itertools.filterfalse(_is_ours, frames), None)
+    return caller is not None and caller.f_globals.get("__name__") == "concurrent.futures.thread"
 
 
 def _is_ours(frame: FrameType) -> bool:

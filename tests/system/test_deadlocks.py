@@ -157,6 +157,14 @@ NONE = {
                 pass
         permits.acquire(), beside(work)
     """,
+    "a_pool_that_acquires_for_others": """
+        from concurrent.futures import ThreadPoolExecutor
+        pools, locks = [ThreadPoolExecutor(1), ThreadPoolExecutor(1)], [a, threading.Lock(name="c")]
+        for pool, lock in zip(pools, locks):
+            pool.submit(lock.acquire).result()
+        for pool, lock in zip(pools, reversed(locks)):
+            pool.submit(lock.acquire)
+    """,
     "shared_while_another_holds": """
         def work():
             for private in privates:
@@ -181,8 +189,23 @@ NONE = {
         async def grouped():
             async with own.TaskGroup() as group:
                 group.create_task(twice("group"))
+        @contextlib.asynccontextmanager
+        async def deadline():
+            async with own.timeout(600):
+                yield
+        async def helped():
+            async with deadline():
+                await twice("helper")
+        async def stacked():
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(own.timeout(600))
+                await twice("stack")
         async def main():
+            own.get_running_loop().call_later(600, own.create_task(twice("call_later")).cancel)
             await own.gather(
+                helped(),
+                stacked(),
+                own.wait([own.create_task(twice("wait"))], timeout=600),
                 timed(twice("own")),
                 timed(own.create_task(twice("task"))),
                 timed(grouped()),
