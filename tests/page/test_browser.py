@@ -149,6 +149,14 @@ def test_what_programs_say_stays_text(browser: Browser, group: Cluster) -> None:
         assert browser.is_in_sight("#search")
 
 
+def test_a_long_address_does_not_stretch_the_role_beside_it(browser: Browser) -> None:
+    """Such as the socket of the group that nobody has configured."""
+    script = """const height = () => document.querySelector("#members .tag").offsetHeight, before = height();
+        document.querySelectorAll("#members bdi").forEach((address) => address.append("/folder".repeat(20)));
+        return height() - before"""
+    assert browser.execute_script(script) == 0
+
+
 def test_the_key_leaves_the_address_and_nothing_is_shown_without_one(browser: Browser, group: Cluster) -> None:
     assert "#" not in browser.current_url
     browser.refresh()
