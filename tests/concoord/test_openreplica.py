@@ -117,6 +117,16 @@ def test_a_replica_that_was_refused_is_forgotten(typist: Typist) -> None:
     assert [address for _, address in typist.hosts] == ["10.0.0.1:14000", "10.0.0.2:14000"]
 
 
+def test_config_names_the_file_in_which_a_wrong_node_is_struck_out(
+    typist: Typist, capsys: pytest.CaptureFixture[str]
+) -> None:
+    typist("config")
+    path = Path(capsys.readouterr().out.rpartition("FILE: ")[2].splitlines()[0])
+    path.write_text(path.read_text().replace('"10.0.0.1" = {}, ', ""))
+    assert typist(f"replica -o {COUNTER}") == 0
+    assert typist.hosts == [("10.0.0.2", "10.0.0.2:14000")]
+
+
 def test_credentials_reach_their_nodes_replica_and_are_not_shown(
     typist: Typist, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -71,6 +71,7 @@ def main() -> int:
 
 
 def _print_config(_: argparse.Namespace, config: Table) -> None:
+    print(f"FILE: {_folder() / 'config'}")
     print(f"SSHKEY: {config.get('sshkey', '')}\nUSERNAME: {config.get('username', '')}")
     for node in _nodes(config):
         print(f"NODE: {node}{' (with credentials of AWS)' if config['nodes'][node] else ''}")
