@@ -36,6 +36,9 @@ PLACES_MAX: Final = 8
 _OURS: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep  # noqa: PTH120 - pathlib costs more to import
 """A waiting thread stands in our code, which says nothing to its owner."""
 
+_STARTING: Final = frozenset({"Thread.run", "Thread._bootstrap_inner", "Thread._bootstrap"})
+"""Nor do these, by which `threading` starts every thread."""
+
 
 class _Alive:
     """A thread that has not ended: its own data hold it."""
@@ -158,7 +161,8 @@ def frames_of(token: int, innermost: dict[int, FrameType]) -> Iterator[FrameType
 
 def places(frames: Iterable[FrameType]) -> tuple[str, ...]:
     """The program's own among them, as "file:line"."""
-    theirs = itertools.islice(itertools.filterfalse(_is_ours, frames), PLACES_MAX)
+    theirs = list(itertools.islice(itertools.filterfalse(_is_ours, frames), PLACES_MAX))
+    theirs[1:] = [one for one in theirs[1:] if one.f_code.co_qualname not in _STARTING]
     return tuple([f"{readable(one.f_code.co_filename)[-PLACE_CHARACTERS_MAX:]}:{one.f_lineno}" for one in theirs])
 
 

@@ -255,6 +255,11 @@ def test_it_is_found_and_ended(running: dict[str, Program], name: str) -> None:
     running[name].ends(says=(f"Deadlock {DEADLOCKS[name][0]}",), complains=None)
 
 
+def test_how_a_thread_was_started_is_no_part_of_where_it_waits(running: dict[str, Program]) -> None:
+    until(lambda: running["join"].complaints().count("join.py:") == 2)
+    assert "threading.py" not in running["join"].complaints()
+
+
 @pytest.mark.parametrize("name", NONE)
 def test_what_only_looks_like_one_waits_on(running: dict[str, Program], name: str) -> None:
     running[name].ends(says=("done",), complains=None)
