@@ -340,7 +340,9 @@ class DatabaseLog:
         is_ours = (found.term, found.leader, found.synchronous) == (self._term, self.replica, found.waits)
         if self._term and (not is_ours or (self.leads and found.last != self.chosen)):
             self._stand_back()
-        if found.leader != self.replica:
+        # A backup names a leader of its time. Had anybody taken a term since it was restored, its home would be here.
+        is_past = found.term < self.promised.round and found.home != found.here
+        if found.leader != self.replica and not is_past:
             self._led, self._unanswered = False, None
         self.ballot = Ballot(found.term, found.leader)
         self.promised = max(self.promised, self.ballot)
@@ -367,7 +369,7 @@ class DatabaseLog:
         awaited_ms = AWAITED_ELECTIONS * self._timing.election_ms
         waited_ms = 0 if self._doubted_ms is None else now_ms - self._doubted_ms
         knows_more = found.last < self.chosen
-        if self._lives(found):
+        if self._lives(found) and not self._led:
             self.leader = found.leader
             if not knows_more:
                 self._catch_up(found)
@@ -380,7 +382,7 @@ class DatabaseLog:
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
         else:
             # A leader's connection that is cut is there again by the next read.
-            stands = found.leader in {0, self.replica} or (self._missed != 1 and now_ms >= self._back_ms)
+            stands = self._led or found.leader in {0, self.replica} or (self._missed != 1 and now_ms >= self._back_ms)
         if stands:
             self._planned = Take(found.term, self.promised.round + 1, self.replica, doubt)
 

@@ -158,7 +158,7 @@ def test_a_synchronous_standby_takes_over_and_the_leader_dies(
     holder.has_lost_nothing()
 
 
-@pytest.mark.parametrize("what", ["standby", "backup"])
+@pytest.mark.parametrize("what", ["standby", "backup", "backup of former servers"])
 def test_the_leader_gives_back_what_the_database_lacks(
     postgres: Postgres, group: Servers, program: Start, what: str
 ) -> None:
@@ -166,8 +166,11 @@ def test_the_leader_gives_back_what_the_database_lacks(
     if what == "standby":
         postgres.add_standby(synchronous=False)
         postgres.standby.stop(signal.SIGINT)
-    else:
+    elif what == "backup":
         postgres.copy()
+    else:
+        postgres.copy("--write-recovery-conf")
+        group.restart()
     holder = Holder(program, group)
     postgres.fail_over()
     holder.puts()

@@ -249,6 +249,35 @@ def test_the_leader_gives_back_what_was_lost_however_late_he_comes_in_his_time(b
     assert bench.leading().state == [b"first", b"second", b"third"]
 
 
+@pytest.mark.parametrize("former", ["follows", "is gone"])
+def test_he_gives_it_back_to_a_backup_from_before_his_term(bench: Bench, former: str) -> None:
+    rows = bench.database.rows
+    bench.leader.log.hand_over()
+    assert bench.commit(b"second") is bench.follower
+    if former == "is gone":
+        bench.kill(bench.leader)
+    bench.fail_over(rows)
+    bench.wait(200)
+    assert bench.commit(b"third") is bench.follower
+    assert all(server.state == [b"first", b"second", b"third"] for server in bench.servers)
+
+
+def test_but_not_once_another_has_led_there_in_a_lower_term() -> None:
+    bench = Bench(synchronous=True)
+    rows = bench.database.rows
+    for value in (b"second", b"third"):
+        bench.leading().log.hand_over()
+        bench.commit(value)
+    bench.kill(bench.follower)
+    bench.leader.stands_still = True
+    bench.fail_over(rows)
+    bench.start()
+    bench.kill(bench.commit(b"other"))
+    assert bench.database.rows.term < bench.leader.log.ballot.round
+    bench.leader.stands_still = False
+    assert RENEWAL in bench.leading().state
+
+
 def test_what_only_a_follower_has_read_is_given_back_too(bench: Bench) -> None:
     """Or that one would find another log than it knows, and have all sessions ended."""
     rows = bench.database.rows
