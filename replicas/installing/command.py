@@ -101,6 +101,10 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         values["secret_file"] = SECRET
     if not values.get("memory") and "database" not in values:
         values.setdefault("data_dir", DATA)
+    if options.PASSWORD.search(values.get("database", "")):
+        raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
+    if backup and "database" in values:
+        raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
     chosen = service.parsed(values)
     _check(chosen, values, root)
     secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None

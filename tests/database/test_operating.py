@@ -16,7 +16,8 @@ import pytest
 
 from dthreading.wire.groups import descends
 from replicas.daemon.database import keeping
-from replicas.daemon.database.tables import FORMAT
+from replicas.daemon.database.tables import FORMAT, Tables
+from replicas.daemon.exits import CannotGoOn
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
 from replicas.objects.limits import MACHINE_VERSION, Limits
@@ -54,13 +55,41 @@ def test_what_makes_no_sense_beside_it_is_refused(words: str) -> None:
         parse(["--database", URL, *words.split()], {})
 
 
-@pytest.mark.parametrize("url", ["postgresql://me:hush@db/x", "postgresql://db/x?password=hush", "password = hush"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://me:hush@db/x",
+        "postgresql://db/x?password=hush",
+        "postgresql://db/x?sslpassword=hush",
+        "password = hush",
+    ],
+)
 def test_a_password_is_taken_from_a_file_and_not_from_the_command_line(url: str, tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match="PGPASSFILE") as refused:
         parse(["--database", url], {})
     assert "hush" not in str(refused.value)
     (tmp_path / "server.toml").write_text(f'database = "{url}"')
     assert parse(["--config", str(tmp_path / "server.toml")], {}).database == url
+
+
+def test_a_port_is_no_password() -> None:
+    url = "postgresql://db:5432/x?user=me@example.org"
+    assert parse(["--database", url], {}).database == url
+
+
+@pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
+def test_a_password_that_breaks_its_url_is_not_shown(password: str) -> None:
+    """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
+    with pytest.raises(CannotGoOn, match="%2F") as refused:
+        Tables(f"postgresql://me:{password}@db/x")
+    assert "hush" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "url", ["postgresql://me%40x:a%2F%40@db/x%40y", "postgresql://db:1/x?user=me@x", "postgresql://", "host=@abstract"]
+)
+def test_an_at_sign_may_stand_elsewhere(url: str) -> None:
+    assert Tables(url).name == ""
 
 
 def test_an_empty_one_is_a_variable_that_is_not_set() -> None:
@@ -73,6 +102,21 @@ def test_it_can_be_installed_as_a_service(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     assert f'database = "{URL}"' in done.stdout
     assert "data-dir" not in done.stdout
+
+
+def test_a_service_is_told_where_its_password_belongs(tmp_path: Path) -> None:
+    """Not in its options, which all may read."""
+    (tmp_path / "server.toml").write_text('database = "postgresql://me:hush@db/x"')
+    done = server("install", "--dry-run", "--root", tmp_path, "--config", tmp_path / "server.toml")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "/var/lib/dthreading/.pgpass" in done.stderr
+    assert "hush" not in done.stderr
+
+
+def test_a_restore_is_refused_before_half_a_service_is_made(tmp_path: Path) -> None:
+    done = server("install", "--dry-run", "--root", tmp_path, "--database", URL, "--restore", tmp_path / "backup")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "--restore FILE --database URL" in done.stderr
 
 
 @pytest.mark.parametrize(("url", "why"), [("locks", "is no connection string"), ("host=a..b", "cannot be looked up")])

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import secrets
 from collections.abc import Iterator
 from typing import Any, Final
@@ -85,6 +86,9 @@ SETTINGS: Final = {
     "client_min_messages": "warning",
 }
 """Whatever the role's or the database's own are."""
+
+_TORN: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
+"""A password with / or @ as they are: libpq takes its parts for host, port or database, and names them in errors."""
 
 _CONNECTED: Final = """
     SELECT FROM pg_stat_get_activity(s.backend)
@@ -175,6 +179,9 @@ class Tables:
 
     def __init__(self, url: str) -> None:
         self._process = f"dthreading-server {secrets.token_hex(8)}"
+        if _TORN.match(url):
+            sentence = "--database has an @ behind its host: in names and passwords write / as %2F and @ as %40"
+            raise CannotGoOn(ExitCode.REFUSED, sentence)
         try:
             given = conninfo_to_dict(url)
         except (psycopg.Error, UnicodeError):  # whose text may have the password

@@ -31,7 +31,7 @@ from replicas.storage.identity import IDENTITY_NAME
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["Address", "BadOptions", "Options", "parse"]
+__all__ = ["PASSWORD", "Address", "BadOptions", "Options", "parse"]
 
 EMBEDDED_IDLE_S: Final = 5.0
 """How long an idle and empty embedded group stays: longer than the gap between two runs of a script under edit."""
@@ -39,7 +39,8 @@ EMBEDDED_IDLE_S: Final = 5.0
 EMBEDDED_DATA: Final = "replica"
 """The name of the embedded group's data directory in its directory."""
 
-_PASSWORD: Final = re.compile(r"://[^/@:]*:[^@]*@|\bpassword\s*=")
+PASSWORD: Final = re.compile(r"://[^/@:]*:[^/@]*@|password\s*=")
+"""Where libpq finds one in a connection string."""
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 
@@ -143,7 +144,7 @@ def parse(argv: Sequence[str], environment: Mapping[str, str]) -> Options:
 
     """
     given = {name: value for name, value in vars(parser().parse_args(argv)).items() if value is not None}
-    if _PASSWORD.search(given.get("database", "")):
+    if PASSWORD.search(given.get("database", "")):
         raise BadOptions(
             "--database has a password, which `ps` shows to all: put it in PGPASSFILE or PGPASSWORD, or the whole URL"
             " in the file of --config"
