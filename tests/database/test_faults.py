@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from tests.database.postgres import Postgres, Servers
+from tests.database.postgres import Postgres, Servers, programs
 
 pytestmark = pytest.mark.deep
 
@@ -178,6 +179,18 @@ def test_the_leader_gives_back_what_the_database_lacks(
     assert all(node.alive for node in group.nodes)
     group.kill()
     group.start()
+    holder.has_lost_nothing()
+
+
+def test_a_dump_is_restored_under_connections_that_stay(postgres: Postgres, group: Servers, program: Start) -> None:
+    """The leader notes that these are other tables, or the next server would take them for a copy."""
+    place = ("-h", postgres.primary.data, "-U", "postgres", "-d", "postgres")
+    dump = subprocess.check_output([f"{programs()}/pg_dump", *place, "--format=custom"])
+    holder = Holder(program, group)
+    subprocess.run([f"{programs()}/pg_restore", *place, "--clean", "--single-transaction"], input=dump, check=True)
+    holder.puts()
+    assert postgres.primary.ask("SELECT system LIKE '%/' || tableoid FROM dthreading_group")
+    group.restart()
     holder.has_lost_nothing()
 
 

@@ -183,12 +183,14 @@ class Link:
         assert self._connection is not None
         try:
             result = self._receive(self._connection.pgconn, events)
+            if result is None:
+                return
+            answer = self._found(result) if type(self._question) is Read else Written(result.command_tuples == 1)
         except psycopg.Error as error:
             self._break(reason(error))
             return
-        if result is not None:
-            question, self._question = self._question, None
-            self._heard(self._found(result) if type(question) is Read else Written(result.command_tuples == 1))
+        self._question = None
+        self._heard(answer)
 
     def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
         """The result, once its transaction has ended well. It comes before the commit, which may yet fail or warn."""
@@ -215,7 +217,9 @@ class Link:
             kind, numbers, data = (bytes(result.get_value(row, column) or b"") for column in range(3))
             kinds[kind[-1]].append(([*map(int, numbers[1:-1].split(b","))], data))
         (term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy), words = kinds[0][0]
-        group, system, timeline = words.decode().split("\n")
+        group, system, timeline, table = words.decode().split("\n")
+        if not self._home.system.endswith(f"/{table}"):  # a dump was restored in one transaction
+            raise psycopg.OperationalError("its tables were replaced")
         return Found(
             group=group,
             term=term,

@@ -128,7 +128,7 @@ STATEMENTS: Final = {
                 (SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
                     {_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
                     AND state_change > now() - interval '{BUSY_S} s'))]::text,
-            convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline), 'UTF8'), 0::bigint AS place
+            convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline, g.tableoid), 'UTF8'), 0::bigint AS place
         FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true
         UNION ALL
         SELECT 1, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
