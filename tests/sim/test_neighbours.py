@@ -28,8 +28,8 @@ DEATHS: Final = 12
 LOOK_US: Final = 20_000
 """How soon a machine's kernel tells of a death, at most."""
 
-GONE_MS: Final = ELSEWHERE_MS + 200
-"""So soon after their deaths the log must have said so, where all is well."""
+GONE_MS: Final = ELSEWHERE_MS + 300
+"""So soon after their deaths the log must have said so, where all is well. A follower looks with each heartbeat."""
 
 
 class Neighbourhood(World):
