@@ -140,7 +140,7 @@ class ClientProcess(Process):
                 self._begin(live, "acquire", (True, 1), ACQUIRE)
             case ("release",):
                 fence, live.fence = live.fence, 0
-                self._begin(live, "release", (fence,), RELEASE)
+                self._begin(live, "release", (fence,), RELEASE._replace(early=False))  # here no time passes
             case ("time is up",):
                 live.withdrawals += 1
                 assert live.call is not None
@@ -211,10 +211,6 @@ class ClientProcess(Process):
         for lane in live.session._lanes.all():
             if lane.call is not None and lane.call.finished:
                 lane.call = None  # nobody looks at it again
-        calls = [call for lane in live.session._lanes.all() if (call := lane.call) is not None and call.turn]
-        for turn, call in enumerate(sorted(calls, key=lambda call: call.turn), -len(calls)):
-            for copy in filter(None, (call, call.unconfirmed)):
-                copy.turn = turn  # their order counts, not how many calls this interpreter has made
 
     # --- what may happen
 
