@@ -147,6 +147,7 @@ class Group:
             raise BadOptions(f"without {name} no majority serves: start the other members, or add a spare host")
         self._check_holders(self._at(view.serving - {address}))
         self._check([new], view.serving - {address})
+        self._check_secret_of(new)
         self._begin([new], {"join": ",".join(staying or members), "replace": str(members[address])})
         self._change(members, [new], "replace", str(members[address]))
         if old is not None and old is not new and not old.trouble:
@@ -322,15 +323,19 @@ class Group:
     def _check_holders(self, sites: list[Site]) -> None:
         """These have replicas, which are to stay what they are."""
         self._check_secret()
-        path = self._plan.secret_file
         for site in sites:
-            if "secret" in site.facts.files and not (path.exists() and site.has("secret", path.read_bytes())):
-                raise BadOptions(
-                    f"{path} is not the secret that {site.name} has in {site.facts.folder}/secret: copy that one to"
-                    " this machine, and name it with `secret-file`"
-                )
+            self._check_secret_of(site)
             if (former := site.facts.options.get("advertise", site.address)) != site.address:
                 raise BadOptions(f"{site.name} is known at {former}: `replace {site.name} {site.name}` moves it")
+
+    def _check_secret_of(self, site: Site) -> None:
+        """Another one than ours may be the last copy of another group's."""
+        path = self._plan.secret_file
+        if "secret" in site.facts.files and not (path.exists() and site.has("secret", path.read_bytes())):
+            raise BadOptions(
+                f"{path} is not the secret that {site.name} has in {site.facts.folder}/secret: copy that one to"
+                " this machine, and name it with `secret-file`"
+            )
 
     def _check_members(self, view: View) -> None:
         """Each has to be on a host of the file, with its data."""
