@@ -7,6 +7,7 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply
 from replicas.machine import commands
+from replicas.objects.limits import MACHINE_VERSION
 from tests.replica.harness import Group
 
 
@@ -76,3 +77,22 @@ def test_a_read_waits_for_no_slots_that_a_former_reign_has_left_empty() -> None:
     group.say(leader, leader, wire.Call(sessions[leader], 3, 1, 1, "is_set", (), False))
     group.pass_ms(300)
     assert answers(group, leader) == {3: False}
+
+
+def test_a_read_of_a_lock_that_has_become_kept_meanwhile_waits_for_the_keepers_word() -> None:
+    """To the state a kept lock is held, though nobody may be inside."""
+    group = Group(version=MACHINE_VERSION)
+    leader = group.leader()
+    session = group.open(leader, 1)
+    group.attach(leader, 1, session, "Lock")
+
+    def say(*calls: wire.Call) -> None:
+        for call in calls:
+            group.replicas[leader].client_said(1, call, codec.encode(call))
+        group.settle()
+        group.pass_ms(500)
+
+    say(wire.Call(session, 0, 1, 1, "keep", (77,), False), wire.Call(session, 1, 1, 1, "locked", (), False))
+    assert wire.Recall(77) in group.said[1]
+    say(wire.Call(session, 0, 2, 1, "give_back", (77, 0), False))
+    assert answers(group, 1)[1] is False
