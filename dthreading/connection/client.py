@@ -112,6 +112,8 @@ class Client(Begun):
                 return self._say(target, operation, arguments, manner)
             stand_in = self._stand_in()
             if stand_in is not self:
+                for close in list(service.closers):
+                    close()  # nobody would answer a recall while this thread waits
                 return stand_in.call(
                     target, operation, arguments, manner, timeout, others=others, kept=kept, within=within, begun=begun
                 )

@@ -71,13 +71,13 @@ class Keeping:
     # --- any thread
 
     def _renew(self) -> None:
-        """Closes it unless the lease runs."""
+        """Closes it unless the lease runs; and for a finalizer in the service thread, whose session is another."""
         if self.clock() < self._trusted_until + TRUST_S:
             # Busy threads would keep the service thread from the interpreter, and a recall waiting, for many
             # switch intervals.
             self._client.give_way()
         until = self.clock() + TRUST_S
-        if self._session.runs(until) and os.getpid() == self._pid:
+        if self._session.runs(until) and os.getpid() == self._pid and not self._service.is_served_here():
             self._trusted_until = until
         else:
             self.close()
@@ -111,6 +111,7 @@ class Keeping:
             if not is_safe or len(self._service.duties) > KEPT_MAX or not self._begin():
                 return None
             self._is_asked, self._trusted_until = True, now
+            self._service.closers.add(self.close)
             session.submit(call)
         idle_at = self._trusted_until + IDLE_S
         if is_safe and now < idle_at and not self.is_closed and self._token not in dialer.recalled:
@@ -118,6 +119,7 @@ class Keeping:
         self.close()
         if not call.finished:
             session.abandon(call)
+        self._service.closers.discard(self.close)
         self._end(idle=now >= idle_at and self.fence != 0)
         return None
 

@@ -97,6 +97,8 @@ class Service(Served):
         self.duties: list[Callable[[float], float | None]] = []
         """Called with the time in each turn. Each says when it wants the next one at the latest; None: it is done."""
         self.duties_at = NEVER
+        self.closers: set[Callable[[], None]] = set()
+        """Each gives a kept lock back."""
         self._opened: deque[Any] = deque()
         """Locks of threads that wait for any session at all."""
 

@@ -48,6 +48,7 @@ _OPENING: Final[Turn] = (ANYBODY, _thread.allocate_lock(), 0)
 """First in line until the group has answered. Threads that wait there get the lock before, and new ones wait here."""
 
 _getpid: Final = os.getpid
+_get_ident: Final = _thread.get_ident
 
 
 def consider(holds: Holds, leash: Leash) -> None:
@@ -91,7 +92,7 @@ class LocalLock(Keeping):
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self.holder(ANYBODY) is not None:
             return False
-        if self.clock() >= self._trusted_until or _getpid() != self._pid:
+        if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
         if turn[2]:
             line.insert(0, turn)

@@ -297,6 +297,29 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
     program.ends(says=("True",))
 
 
+@pytest.mark.parametrize("use", ["with lock: lock.fence", "repr(lock)"])
+def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str) -> None:
+    """It speaks in a session of its own, and while it waits nobody would answer a recall."""
+    program = start(
+        keeping(f"""
+        from dthreading.connection import runtime
+        lock, done, client = threading.RLock(name="x"), threads.Event(), runtime.client()
+        def finalizer(now):
+            try:
+                {use}
+            finally:
+                done.set()
+        hold_kept(lock)
+        lock.release()
+        session = client.session
+        client.add_duty(finalizer)
+        done.wait()
+        say(lock.locked(), client.session == session)
+        """)
+    )
+    program.ends(says=("False True",))
+
+
 def test_it_can_be_switched_off(start: Programs) -> None:
     program = start(
         """
