@@ -97,8 +97,9 @@ def test_the_database_is_away_for_longer_than_a_lease(postgres: Postgres, group:
     postgres.primary.stop()
     group.kill(late)
     late.start(wait=False)
+    # Until the leader has noticed, it would answer a release early.
+    group.until(lambda: "cannot use the database" in group.command("status").stderr)
     assert holder.does("lock.release()") == "LockLost"
-    assert "cannot use the database" in group.command("status").stderr
     group.until(lambda: "waiting for the database" in late.log())
     postgres.primary.start()
     late.wait_ready()
