@@ -17,7 +17,7 @@ from benchmarks.crowd import Crowd, Member, Stream, lock, pump
 from benchmarks.footprint import PAST_SNAPSHOT, STREAMS
 from benchmarks.harness import Cluster, Options, Section, Side, Table, alternate, followers, group, percentile, pid_of
 from benchmarks.worker import Worker
-from dthreading.session import CHANGE, READ, Manner, Target
+from dthreading.session import CHANGE, READ, CallPolicy, Target
 from dthreading.wire.messages import Lifetime
 
 RATIO_MAX = 1.05
@@ -120,12 +120,12 @@ def _memory(cluster: Cluster) -> tuple[int, int]:
     return procfs.rss_bytes(pid_of(leader)), procfs.rss_bytes(pid_of(followers(cluster, leader)[0]))
 
 
-def _call(crowd: Crowd, member: Member, targets: list[Target], operation: str, manner: Manner) -> None:
+def _call(crowd: Crowd, member: Member, targets: list[Target], operation: str, policy: CallPolicy) -> None:
     for first in range(0, len(targets), AT_ONCE):
         part = targets[first : first + AT_ONCE]
         answered: list[object] = []
         for target in part:
-            member.call(target, operation, (), manner, answered.append)
+            member.call(target, operation, (), policy, answered.append)
         crowd.until(lambda: len(answered) == len(part))  # noqa: B023 - it is called at once
 
 

@@ -2,7 +2,7 @@
 """Many sessions and many calls at once in this one process, without a thread for any of them.
 
 The client's own sans-IO session and its connection are driven from one epoll loop, so ten thousand waiters cost ten
-thousand calls on their lanes and nothing else.
+thousand calls on their call slots and nothing else.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from dthreading.connection.link import Link
 from dthreading.connection.resolve import numeric
-from dthreading.session import ACQUIRE, GET, PUT, RELEASE, ClientSession, Manner, PendingCall, State, Target
+from dthreading.session import ACQUIRE, GET, PUT, RELEASE, CallPolicy, ClientSession, PendingCall, State, Target
 from dthreading.wire.keys import Key
 from dthreading.wire.messages import Lifetime, Status
 from tests.server.cluster import Cluster
@@ -38,9 +38,14 @@ class Call(PendingCall):
     __slots__ = ("then",)
 
     def __init__(
-        self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner, then: Callable[[Any], None]
+        self,
+        target: Target,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        then: Callable[[Any], None],
     ) -> None:
-        super().__init__(target, operation, arguments, manner)
+        super().__init__(target, operation, arguments, policy)
         self.then = then
 
 
@@ -56,9 +61,14 @@ class Member:
         self.greeted = False
 
     def call(
-        self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner, then: Callable[[Any], None]
+        self,
+        target: Target,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        then: Callable[[Any], None],
     ) -> None:
-        call = Call(target, operation, arguments, manner, then)
+        call = Call(target, operation, arguments, policy, then)
         if not self.session.begin(call):
             self.session.submit(call)
         self.crowd.touched[self.link.fileno()] = self
@@ -208,7 +218,7 @@ def queue(name: str) -> Target:
 
 
 class Stream:
-    """Commands without an end from one lane: acquire and release, or put and get, one after the other."""
+    """Commands without an end from one call slot: acquire and release, or put and get, one after the other."""
 
     def __init__(self, member: Member, target: Target, item: bytes = b"") -> None:
         self.member = member

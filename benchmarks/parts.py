@@ -15,7 +15,7 @@ from collections import deque
 from typing import Any
 
 from benchmarks.harness import Options, Section, percentile
-from dthreading.session import ACQUIRE, RELEASE, ClientSession, Manner, PendingCall, Target
+from dthreading.session import ACQUIRE, RELEASE, CallPolicy, ClientSession, PendingCall, Target
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import Call, Keepalive, Lifetime, Reply
@@ -24,7 +24,7 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Accepted, Promise
 from replicas.paxos.types import Ballot, Configuration, Durable, Entry, Member, Timing
 from replicas.replica.core import Replica
-from replicas.replica.messages import Forward, codec
+from replicas.replica.peer_messages import Forward, codec
 
 CONNECTION = 1
 LEADER, FOLLOWER = 1, 2
@@ -132,19 +132,19 @@ class Parts:
         self._replicas[LEADER]._submit_own(command)  # noqa: SLF001
         self._settle(self._take_all())
 
-    def begin(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner) -> PendingCall:
+    def begin(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> PendingCall:
         """One call, which may have to wait."""
         began = time.thread_time()
-        call = PendingCall(target, operation, arguments, manner)
+        call = PendingCall(target, operation, arguments, policy)
         if not self.session.begin(call):
             self.session.submit(call)
         self.spent[PARTS[0]] += time.thread_time() - began
         self.exchange()
         return call
 
-    def call(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner) -> Any:
+    def call(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Any:
         """One call and its answer."""
-        call = self.begin(target, operation, arguments, manner)
+        call = self.begin(target, operation, arguments, policy)
         assert call.settled
         value = call.value
         began = time.thread_time()

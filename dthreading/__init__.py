@@ -47,7 +47,7 @@ from threading import (
     stack_size,
 )
 
-from dthreading.connection import system as _system  # noqa: F401 - keeps clocks and files as they are now
+from dthreading.connection import os_calls as _system  # noqa: F401 - keeps clocks and files as they are now
 from dthreading.errors import (
     AmbiguousName,
     Deadlock,
@@ -66,7 +66,7 @@ from dthreading.errors import (
     TasksLost,
     WrongGroup,
 )
-from dthreading.wire import beginning as _beginning  # noqa: F401 - and knows where we are
+from dthreading.wire import start_directory as _beginning  # noqa: F401 - and knows where we are
 
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:

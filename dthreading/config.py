@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the group is, and every other setting of the client: the only home of their names, defaults and reasons.
+"""Where the group is, and every other setting of the client: the only place of their names, defaults and reasons.
 
 `configure(...)` wins over the environment, the environment over the defaults. What `configure` was told is put into
 the environment of this process as well, so that its children, made by any start method or by `subprocess`, are bound
@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dthreading import children, meanings
+from dthreading import child_processes, setting_parsers
 from dthreading.errors import WrongGroup
 from dthreading.wire.identity import Certificates
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
@@ -228,7 +228,7 @@ def configure(
             os.environ[setting.variable] = str(told[setting.name])
     if _bound is not None:
         _bind(settings)
-    children.tell()
+    child_processes.tell()
 
 
 def _listed(value: str | list[str] | tuple[str, ...] | None) -> str | None:
@@ -287,7 +287,7 @@ _NAMING, _SERVERS = NAMING_VARIABLE.encode(), SERVERS_VARIABLE.encode()
 def _bind(settings: Settings) -> Settings:
     global _bound  # noqa: PLW0603 - the process has one group
     _bound = settings
-    children.tell()
+    child_processes.tell()
     return settings
 
 
@@ -300,12 +300,12 @@ def _read(given: dict[str, Any], environment: Any) -> Settings:
         if setting.name
     }
     settings = Settings(
-        servers=meanings.servers(*values["servers"]),
-        nameservers=meanings.nameservers(*values["nameservers"]),
-        namespace=meanings.namespace(*values["namespace"]),
-        lease=meanings.seconds(*values["lease"], LEASE_S),
-        patience=meanings.seconds(*values["patience"], PATIENCE_S),
-        certificates=meanings.certificates(*(values[name][1] for name in ("tls_cert", "tls_key", "tls_ca"))),
+        servers=setting_parsers.servers(*values["servers"]),
+        nameservers=setting_parsers.nameservers(*values["nameservers"]),
+        namespace=setting_parsers.namespace(*values["namespace"]),
+        lease=setting_parsers.seconds(*values["lease"], LEASE_S),
+        patience=setting_parsers.seconds(*values["patience"], PATIENCE_S),
+        certificates=setting_parsers.certificates(*(values[name][1] for name in ("tls_cert", "tls_key", "tls_ca"))),
         on_lost=_on_lost(values["on_lost"][1]),
         on_deadlock=_on_deadlock(*values["on_deadlock"]),
         keep_locks=is_on(KEEP_VARIABLE, default=True),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who shares what where nothing is configured: the only home of the rule.
+"""Who shares what where nothing is configured: the only place of the rule.
 
 **An unnamed object belongs to the file that makes it, a named one to that file's project.** The processes that import
 the file share the first, the programs of the project the second.
@@ -23,11 +23,11 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading import test_runs
-from dthreading.wire.beginning import STARTED_IN
-from dthreading.wire.folders import above_packages, is_installed, marked, project_of
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.loading import loading
-from dthreading.wire.places import of_run, readable
+from dthreading.wire.module_names import of_run, readable
+from dthreading.wire.project_root import above_packages, is_installed, marked, project_of
+from dthreading.wire.start_directory import STARTED_IN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -3,7 +3,7 @@
 
 An item leaves this process as bytes (`wire.values`) and is kept by the servers; what comes out is equal to what was
 put, not identical with it. A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself. (A
-private queue hands out the very object until it is shared: see `primitives.home`.)
+private queue hands out the very object until it is shared: see `primitives.local`.)
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
 from dthreading import config
 from dthreading.connection import runtime
 from dthreading.errors import ShutDown
-from dthreading.primitives import home_simple as _home_simple  # noqa: F401 - a private SimpleQueue's class
+from dthreading.primitives import large_items as _parcels
+from dthreading.primitives import local_simple_queue as _local_simple  # noqa: F401 - a private SimpleQueue's class
 from dthreading.primitives import mirrored as _mirrored  # noqa: F401 - makes forks know of queues
-from dthreading.primitives import parcels as _parcels
-from dthreading.primitives.home_queues import HousedQueue, LastFirst, SmallestFirst
-from dthreading.primitives.home_rooms import Moved, moved_to
-from dthreading.primitives.misplaced import named_by_keyword
+from dthreading.primitives.local_monitor import Moved, moved_to
+from dthreading.primitives.local_queues import LifoOrder, MonitoredQueue, SmallestFirst
+from dthreading.primitives.permits_and_tasks import Taking
+from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.simple_queue import SimpleQueue, read_item
 from dthreading.primitives.sizes import places
-from dthreading.primitives.taking import Taking
 from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, READ
 from dthreading.wire.values import encode_item, priority_of
 
@@ -309,14 +309,14 @@ class LifoQueue(Queue[T]):
     _proxy_kind: ClassVar = "LifoQueue"
 
 
-class _QueueAtHome(HousedQueue, Queue[Any], shared=Queue):
+class _LocalQueue(MonitoredQueue, Queue[Any], shared=Queue):
     """A private Queue."""
 
 
-class _LifoQueueAtHome(HousedQueue, LifoQueue[Any], shared=LifoQueue):
+class _LocalLifoQueue(MonitoredQueue, LifoQueue[Any], shared=LifoQueue):
     """A private LifoQueue."""
 
-    _home_kind = LastFirst
+    _local_kind = LifoOrder
 
 
 class PriorityQueue(Queue[T]):
@@ -354,15 +354,15 @@ class PriorityQueue(Queue[T]):
         return priority_of(item if self._key is None else self._key(item))
 
 
-class _PriorityQueueAtHome(HousedQueue, PriorityQueue[Any], shared=PriorityQueue):
+class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQueue):
     """A private PriorityQueue. It knows what each item is ordered by, since in the group nothing else counts."""
 
-    _home_kind = SmallestFirst
+    _local_kind = SmallestFirst
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         priority = self._priority(item)
         try:
-            self._home.put((priority, item), block, timeout)
+            self._local.put((priority, item), block, timeout)
             return
         except Moved as moved:
             timeout = moved.left(timeout)

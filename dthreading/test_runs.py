@@ -21,7 +21,7 @@ import sys
 from itertools import pairwise
 from typing import Final
 
-from dthreading.wire.loading import loading
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.processes import Process, find
 
 __all__ = ["current", "notice"]

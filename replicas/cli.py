@@ -55,11 +55,11 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _serve(chosen: Options) -> int:
-    from replicas.daemon import running  # noqa: PLC0415
-    from replicas.daemon.journal import log  # noqa: PLC0415
+    from replicas.daemon import lifecycle  # noqa: PLC0415
+    from replicas.daemon.log_output import log  # noqa: PLC0415
 
     try:
-        return running.run(chosen)
+        return lifecycle.run(chosen)
     except CannotGoOn as error:
         if chosen.embedded or error.code in {ExitCode.REFUSED, ExitCode.TAKEN}:
             raise
@@ -92,7 +92,7 @@ def _take_standard_descriptors() -> None:
 
 
 def _offline(chosen: Options) -> int:
-    from replicas.daemon.disk import offline, restoring  # noqa: PLC0415
+    from replicas.daemon.disk import offline, restore  # noqa: PLC0415
 
     def say(sentence: str) -> None:
         try:
@@ -115,7 +115,7 @@ def _offline(chosen: Options) -> int:
             place = (chosen.recover, chosen.data_dir, str(chosen.address))
             offline.recover_unsafe(*place, sure=sure, say=say, answers=offline.answers)
         if chosen.restore is not None:
-            restoring.restore(chosen.restore, chosen.data_dir, str(chosen.address), say, chosen.database)
+            restore.restore(chosen.restore, chosen.data_dir, str(chosen.address), say, chosen.database)
         if chosen.print_schema:
             from replicas.daemon.database.tables import SCHEMA  # noqa: PLC0415
 
@@ -127,7 +127,7 @@ def _offline(chosen: Options) -> int:
 
 def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, told: bool = False) -> int:
     """Says why. `told`: to whoever started us as well, since standard error is a file that the disk may not take."""
-    from replicas.daemon.journal import say  # noqa: PLC0415
+    from replicas.daemon.log_output import say  # noqa: PLC0415
 
     if told:
         say(f"dthreading-server: {sentence}", sys.stdout)

@@ -41,7 +41,7 @@ IMPURE_CALLS = frozenset({"hash", "id", "open", "input", "print", "eval", "exec"
 HARMLESS = {
     "dthreading.errors": frozenset({"queue", "threading"}),
     # Dates and UUIDs are data.
-    "dthreading.wire.classes.anatomy": frozenset({"datetime", "uuid"}),
+    "dthreading.wire.classes.instance_parts": frozenset({"datetime", "uuid"}),
     "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
 }
 
@@ -50,13 +50,13 @@ HARMLESS = {
 ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.paxos": ("replicas.paxos",),
     "replicas.classes": ("replicas.classes", "dthreading.wire", "dthreading.errors"),
-    "replicas.objects": ("replicas.objects", "replicas.classes.messages", "dthreading.wire", "dthreading.errors"),
+    "replicas.objects": ("replicas.objects", "replicas.classes.host_messages", "dthreading.wire", "dthreading.errors"),
     "replicas.machine": (
         "replicas.machine", "replicas.objects", "replicas.paxos.values", "dthreading.wire",
         "dthreading.errors",
     ),
     "replicas.replica": (
-        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.messages", "replicas.paxos",
+        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.host_messages", "replicas.paxos",
         "dthreading.wire",
         "dthreading.errors",
     ),
@@ -65,7 +65,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.naming": ("replicas.naming", "dthreading.wire"),  # a process that a replica tells what it knows
     "replicas.daemon": (
         "=replicas", "replicas.daemon", "replicas.naming.view", "replicas.replica", "replicas.machine",
-        "replicas.objects.limits", "replicas.classes.messages", "replicas.paxos", "replicas.storage",
+        "replicas.objects.machine_limits", "replicas.classes.host_messages", "replicas.paxos", "replicas.storage",
         "replicas.database", "dthreading.wire", "dthreading.errors",
     ),
     "replicas": ("replicas", "dthreading.wire", "dthreading.errors"),
@@ -76,9 +76,11 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "dthreading.test_files": (),
     "dthreading.test_runs": ("dthreading.test_files", "dthreading.wire"),
     "dthreading.projects": ("dthreading.test_runs", "dthreading.wire"),
-    "dthreading.children": ("dthreading.projects",),
-    "dthreading.meanings": ("dthreading.wire",),
-    "dthreading.config": ("dthreading.children", "dthreading.meanings", "dthreading.wire", "dthreading.errors"),
+    "dthreading.child_processes": ("dthreading.projects",),
+    "dthreading.setting_parsers": ("dthreading.wire",),
+    "dthreading.config": (
+        "dthreading.child_processes", "dthreading.setting_parsers", "dthreading.wire", "dthreading.errors",
+    ),
     "dthreading.session": ("dthreading.session", "dthreading.wire", "dthreading.errors"),
     "dthreading.connection": (
         "dthreading.connection", "dthreading.session", "dthreading.config", "dthreading.wire", "dthreading.errors",
@@ -110,7 +112,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
 MAY_START_REPLICAS = "dthreading.testing"
 
 # An object knows the queues in which its callers wait, and who waits knows the object.
-KNOW_EACH_OTHER = frozenset({"replicas.objects.base", "replicas.objects.waiting"})
+KNOW_EACH_OTHER = frozenset({"replicas.objects.base", "replicas.objects.wait_queue"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,8 +310,8 @@ assert not texts, texts
 START_LIGHTLY = """
 import sys
 from replicas import cli
-from replicas.daemon import running
-running.run = lambda options: 0
+from replicas.daemon import lifecycle
+lifecycle.run = lambda options: 0
 assert cli.main(["--listen", "127.0.0.1:0", "--memory"]) == 0
 heavy = {"cryptography", "dns", "importlib.metadata", "sqlite3", "tempfile", "tomllib"} & set(sys.modules)
 assert not heavy, heavy

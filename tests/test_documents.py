@@ -342,12 +342,29 @@ def test_files_that_a_page_names_are_there(page: str) -> None:
     assert [name for name in named if not any(f"/{name}" in path for path in there)] == []
 
 
-def test_each_package_is_on_the_map() -> None:
-    """One can see the architecture from the folder names, and the page says what each is for."""
-    _, _, house = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8").partition("## 2. The house")
-    house = house.partition("\n## ")[0]
-    packages = {path.parent.name for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("__init__.py")}
-    assert sorted(name for name in packages if f"{name}/" not in house) == []
+def the_map() -> str:
+    """Each package with the first sentence of its docstring."""
+    lines = []
+    for folder in sorted(
+        path.parent for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("__init__.py")
+    ):
+        docstring = ast.get_docstring(ast.parse((folder / "__init__.py").read_text(encoding="utf-8"))) or ""
+        sentence = " ".join(docstring.split()).partition(". ")[0].rstrip(".")
+        name = "  " * (len(folder.relative_to(ROOT).parts) - 1) + f"{folder.name}/"
+        lines.append(f"{name:17}{sentence}\n")
+    return "".join(lines)
+
+
+def test_the_map_is_the_codes() -> None:
+    """One can see the architecture from the folder names, and the page says of each what its own docstring says."""
+    assert blocks(ROOT / "ARCHITECTURE.md", "text")[0]["text"] == the_map(), "see `python -m tests.test_documents`"
+
+
+def rewrite_map() -> None:
+    """Put that into the page."""
+    path = ROOT / "ARCHITECTURE.md"
+    text = path.read_text(encoding="utf-8").replace(blocks(path, "text")[0]["text"], the_map())
+    path.write_text(text, encoding="utf-8")
 
 
 def test_the_first_screen_says_what_is_shared() -> None:
@@ -373,4 +390,5 @@ if __name__ == "__main__":
     from tests import test_manpages
 
     rewrite_reference()
+    rewrite_map()
     test_manpages.rewrite()

@@ -6,7 +6,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading.kinds import KINDS, Family
-from dthreading.primitives.proxy import at_home
+from dthreading.primitives.proxy import local_class_of
 from dthreading.testing.history.models import MODELS
 from replicas import objects
 from replicas.objects.base import Replicated
@@ -25,7 +25,7 @@ def test_users_find_its_class_which_has_a_local_one_and_a_model(kind):
     assert kind.name in package.__all__
     assert getattr(package, kind.name) is kind.load()
     assert kind.load()._proxy_kind == kind.name
-    assert kind.load() in at_home
+    assert kind.load() in local_class_of
     assert kind.family is Family.CONDITION or MODELS[kind.name].kind == kind.name
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.page.serving import FILES
+from replicas.daemon.page.site import FILES
 
 pytest.importorskip("hatchling", reason="the build back end belongs to the development set-up")
 

@@ -79,7 +79,7 @@ def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
     """Private objects stay in this process. Those of suites that are `shared` are the group's."""
     from dthreading.primitives import proxy
 
-    with mock.patch.dict(proxy.at_home, clear=getattr(request.cls, "shared", False)):
+    with mock.patch.dict(proxy.local_class_of, clear=getattr(request.cls, "shared", False)):
         yield
 
 

@@ -21,7 +21,7 @@ import pytest
 import dthreading.asyncio
 from compat.stdlib.ledger import ledger
 from dthreading.asyncio import classes
-from dthreading.connection import loops, runtime
+from dthreading.connection import event_loops, runtime
 from dthreading.session.calls import CHANGE, Question, Target
 from dthreading.wire.messages import Lifetime
 
@@ -77,7 +77,7 @@ class Instant:
             await asyncio.sleep(0)
 
     def _catch_up(self) -> None:
-        loop = loops.running_loop()
+        loop = event_loops.running_loop()
         if loop is None:
             return
         for _ in range(2):  # when the second is answered, whoever had an answer before the first has been told
@@ -87,8 +87,8 @@ class Instant:
             while not call.settled:
                 wake.acquire(timeout=0.01)
             self._client.collect(call)
-        if loop in loops._inboxes:
-            loops._Delivery(loops._inboxes[loop])()
+        if loop in event_loops._inboxes:
+            event_loops._Delivery(event_loops._inboxes[loop])()
 
 
 @pytest.fixture(autouse=True)
@@ -104,7 +104,9 @@ def _swapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
         if request.node.name in IN_REAL_TIME:
             monkeypatch.setitem(vars(dthreading.asyncio), "sleep", client.sleep)
         else:
-            monkeypatch.setattr(loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group))
+            monkeypatch.setattr(
+                event_loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group)
+            )
         monkeypatch.setattr(classes._Shareable, "_proxy_name", lambda made, _: classes._unknown(made._proxy_kind))
     with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # or it tells of slow steps
         yield

@@ -5,7 +5,7 @@ Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier and 
 have under the same names in the same group. All other names are asyncio's own.
 
     classes   what users make: asyncio's own objects while they are private
-    shared    what those do once they are the group's; `takes` is what each task has of them
+    shared    what those do once they are the group's; `task_holds` is what each task has of them
     moving    how a private one comes to the group
 """
 

@@ -3,7 +3,7 @@
 
 A private one is asyncio's own, and bound to its loop, until it is pickled. Its methods here add two things: who waits
 when it moves goes on in the group, and what a shared one returns to be awaited can be awaited. All that a call needs is
-loaded with the first shared one, which has the methods of `shared` in front of these.
+loaded with the first shared one, which has the methods of `async_proxies` in front of these.
 """
 
 # ruff: noqa: SLF001, PLC0415 - proxies know each other; and see above
@@ -17,13 +17,13 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeVar
 
 from dthreading.primitives import naming
-from dthreading.wire.loading import loading
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Iterable
 
-    from dthreading.asyncio.shared import Side
+    from dthreading.asyncio.async_proxies import Side
     from dthreading.wire.values import Serializer
 
 __all__ = [
@@ -58,8 +58,8 @@ _DONE: Final = _Done()
 
 def _share(made: _Shareable, named: naming.Name | None = None) -> None:
     with loading():
-        from dthreading.asyncio import moving
-    moving.share(made, named)
+        from dthreading.asyncio import migration
+    migration.share(made, named)
 
 
 class _Shareable:
@@ -74,7 +74,7 @@ class _Shareable:
     _proxy_plain: ClassVar[Any] = None
     """The class that users know."""
     _proxy_methods: ClassVar[Any] = None
-    """Those of `shared`."""
+    """Those of `async_proxies`."""
 
     # Of a private one:
     _proxy_conditions: Iterable[Condition] = ()
@@ -109,8 +109,8 @@ class _Shareable:
 
     def _proxy_be(self, kind: str, named: naming.Name, *arguments: Any, **options: Any) -> None:
         with loading():
-            from dthreading.asyncio import shared
-        shared.become(self, shared.proxy_for(kind, named, *arguments, **options))
+            from dthreading.asyncio import async_proxies
+        async_proxies.become(self, async_proxies.proxy_for(kind, named, *arguments, **options))
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         _share(self)

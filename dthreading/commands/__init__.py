@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people type: `dthreading status`, `locks`, `why`, `members`, `backup` and so on."""
+"""The `dthreading` command, one file for each of its words."""

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from dthreading.commands.output import complain, print_json, say
 from dthreading.commands.questions import ask_all, in_order, settings_of, tell_silent, warn_of_age, why_not
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
-from dthreading.wire.backups import Checking
-from dthreading.wire.making import give
+from dthreading.wire.backup_format import Checking
 from dthreading.wire.platforms import BINARY
+from dthreading.wire.private_files import give
 
 __all__ = ["add_parser"]
 
@@ -46,7 +46,7 @@ def _run(arguments: argparse.Namespace) -> int:
     answers = ask_all(settings)
     for answer in in_order(answers):
         try:
-            slot, size = asking.converse(settings, answer["asked"], lambda ask: _fetch(ask, path))
+            slot, size = admin_client.converse(settings, answer["asked"], lambda ask: _fetch(ask, path))
         except _NotWritten as error:
             complain(f"dthreading: {path} cannot be written: {error}")
             return 1

@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.finding import add_name, described, find_one, have_done, refuse, signature
+from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
 from dthreading.commands.output import print_json, say, who
 from dthreading.commands.questions import settings_of
-from dthreading.wire.folders import project_of
+from dthreading.wire.project_root import project_of
 
 __all__ = ["add_parser"]
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from dthreading.commands.output import complain, say
 from dthreading.commands.questions import settings_of
-from dthreading.connection.proving import read_key
+from dthreading.connection.client_credentials import read_key
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.certificates import NEEDED, make_certificate
 from dthreading.wire.grants import GRANT_BYTES_MAX, Grant, key_of

@@ -84,7 +84,7 @@ def _run(arguments: argparse.Namespace) -> int:
         raise ValueError(f"--shared {arguments.shared} lets nobody in: it is at least 1")
     if not hasattr(os, "fork"):
         raise ValueError("`dthreading lock` needs the signals and forks of Linux or macOS")
-    from dthreading.commands.supervising import Supervisor  # noqa: PLC0415 - cannot be imported elsewhere
+    from dthreading.commands.supervisor import Supervisor  # noqa: PLC0415 - cannot be imported elsewhere
 
     # As we were given it: what is configured is put there.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}

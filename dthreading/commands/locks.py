@@ -7,7 +7,7 @@ import argparse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from dthreading.commands.finding import look, meant
+from dthreading.commands.lookup import look, meant
 from dthreading.commands.output import complain, harmless, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dthreading.commands.output import complain, nearest, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 
 __all__ = ["add_parser"]
@@ -122,7 +122,7 @@ def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any
     settings = settings_of(arguments)
     while True:
         try:
-            answer: dict[str, Any] = asking.ask_any(settings, f"objects.{verb}", about)
+            answer: dict[str, Any] = admin_client.ask_any(settings, f"objects.{verb}", about)
         except (OSError, DThreadingError) as error:
             complain(f"dthreading: {error}")
             return None

@@ -8,7 +8,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.commands.finding import refuse
+from dthreading.commands.lookup import refuse
 from dthreading.commands.output import complain, harmless, say
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
 

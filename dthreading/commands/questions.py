@@ -13,7 +13,7 @@ from typing import Any
 from dthreading import config
 from dthreading.commands.output import complain
 from dthreading.config import Settings
-from dthreading.connection import asking, embedded, resolve
+from dthreading.connection import admin_client, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 __all__ = [
@@ -110,7 +110,7 @@ def _ask_each(settings: Settings, servers: tuple[str, ...]) -> list[dict[str, An
 def ask_one(settings: Settings, server: str, question: str, *about: object) -> Any:
     """The answer, or as a string the reason why there is none."""
     try:
-        return asking.ask_server(settings, server, question, about)
+        return admin_client.ask_server(settings, server, question, about)
     except (OSError, DThreadingError) as error:
         absent = isinstance(error, FileNotFoundError | ConnectionRefusedError)
         if absent and settings.embedded and server == embedded.server_name():
@@ -124,7 +124,7 @@ def ask_one(settings: Settings, server: str, question: str, *about: object) -> A
 def why_not(error: Exception) -> str:
     """Why a replica could not be asked, for people."""
     why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-    return Refusal(why) if isinstance(error, asking.FINAL) else why
+    return Refusal(why) if isinstance(error, admin_client.FINAL) else why
 
 
 def failure(server: str, why: str) -> str:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dthreading.commands.finding import add_name, described, find_one, have_done, refuse, signature
+from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings

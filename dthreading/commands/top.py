@@ -14,7 +14,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.commands.finding import described
+from dthreading.commands.lookup import described
 from dthreading.commands.output import complain, cut, harmless, lasting, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
 from dthreading.projects import shown

@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from dthreading.commands.finding import described, refuse
+from dthreading.commands.lookup import described, refuse
 from dthreading.commands.output import complain, harmless, print_json, say
 from dthreading.commands.questions import failure, why_not
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], a
             trace.add(ask("trace", known["namespace"], known["name"]))
 
     try:
-        asking.converse(settings, server, follow)
+        admin_client.converse(settings, server, follow)
     except (OSError, DThreadingError) as error:
         trouble = failure(server, why_not(error))
     if trace is not None:

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from dthreading.commands import trace
-from dthreading.commands.finding import add_name, described, find_one, refuse
+from dthreading.commands.lookup import add_name, described, find_one, refuse
 from dthreading.commands.output import harmless, print_json, say, who
 from dthreading.commands.questions import ask_one, settings_of
 from dthreading.config import Settings

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How a call is made, waited for and given up. What that takes from the system (the service thread, the socket) lives
-in `service`, `dialing` and `link`.
+in `service`, `dialer` and `link`.
 
 A calling thread encodes its call, writes it to the socket itself, and sleeps until its answer is there. No step on this
 way takes a lock that another call of the same thread might hold (signal handlers, `__del__`), and none makes a `Thread`
@@ -16,18 +16,18 @@ import socket
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.connection import ahead, long_waits, reading
-from dthreading.connection.begun import CLOSED, Begun
-from dthreading.connection.dialing import STUCK_S
+from dthreading.connection import long_waits, one_way_calls, reader
+from dthreading.connection.dialer import STUCK_S
+from dthreading.connection.os_calls import check_room, monotonic, never_asleep, sleep
+from dthreading.connection.pipelining import CLOSED, Pipelining
 from dthreading.connection.service import Service
-from dthreading.connection.system import check_room, monotonic, never_asleep, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
 from dthreading.session import (
     Answer,
+    CallPolicy,
     ClientSession,
     Deadline,
     Fate,
-    Manner,
     PendingCall,
     State,
     Target,
@@ -36,7 +36,7 @@ from dthreading.session import (
     when_lost,
 )
 from dthreading.wire.messages import Status
-from dthreading.wire.places import readable
+from dthreading.wire.module_names import readable
 from dthreading.wire.platforms import IS_LINUX
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ _get_ident = _thread.get_ident
 _allocate_lock = _thread.allocate_lock
 
 
-class Client(Begun):
+class Client(Pipelining):
     """One process's connection to one group. `runtime.client()` gives it; nothing is opened before the first call."""
 
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
@@ -78,7 +78,7 @@ class Client(Begun):
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
@@ -93,31 +93,31 @@ class Client(Begun):
             operation: its name on the wire.
             arguments: plain values. Where the handle of another object belongs, the `Target` itself stands, and it is
                 named in `others` as well.
-            manner: one of the constants of `dthreading.session`.
+            policy: one of the constants of `dthreading.session`.
             timeout: how long it may wait in the replicated state; None is for ever.
             others: targets among the arguments.
             kept: called with the answer when the wait was interrupted and its verdict was waited for all the same
-                (`manner.interrupt_keeps`); the interrupt is raised after that.
+                (`policy.interrupt_keeps`); the interrupt is raised after that.
             within: the session that gave what this builds on, where there is one: it is asked in no other.
             begun: called when it is on its way, so that what is asked from then on comes behind it.
 
         Returns:
             The replica's answer. Where time runs out: the verdict of the object (False, or the error it answers a
-            withdrawn call with); Answer(False, 0) when there is none and `manner.patience` allows to go without.
+            withdrawn call with); Answer(False, 0) when there is none and `policy.patience` allows to go without.
 
         """
         service = self._service
         if (service.ident == _get_ident() or service.starting) and service.is_served_here():
-            if manner.silent and not others:
-                return self._say(target, operation, arguments, manner)
+            if policy.silent and not others:
+                return self._say(target, operation, arguments, policy)
             stand_in = self._stand_in()
             if stand_in is not self:
                 for close in list(service.closers):
                     close()  # nobody would answer a recall while this thread waits
                 return stand_in.call(
-                    target, operation, arguments, manner, timeout, others=others, kept=kept, within=within, begun=begun
+                    target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
                 )
-        deadline = None if timeout is None and manner.parks else self._deadline(manner, timeout)
+        deadline = None if timeout is None and policy.parks else self._deadline(policy, timeout)
         while True:
             if self.closed:
                 raise GroupUnreachable(CLOSED)
@@ -125,7 +125,7 @@ class Client(Begun):
                 service.take_over()
             wake = _allocate_lock()
             wake.acquire()
-            call = PendingCall(target, operation, arguments, manner, others, tell=timeout is not None, wake=wake)
+            call = PendingCall(target, operation, arguments, policy, others, tell=timeout is not None, wake=wake)
             if within:
                 call.within = within
             try:
@@ -135,9 +135,9 @@ class Client(Begun):
                 if not self._wait(call, deadline) and not self._verdict(call, deadline):
                     return _WITHOUT
                 session = call.session
-                if call.status == _OK and not call.lost and session is not None and call.lane is not None:
+                if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
                     answer = _answer((call.value, session.id))
-                    if not manner.uses_up or service.received(call):
+                    if not policy.uses_up or service.received(call):
                         session.finish(call)
                         return answer
                 failures: list[Any] = [self._failure(call, deadline)]
@@ -145,7 +145,7 @@ class Client(Begun):
                     return _WITHOUT
             except BaseException:
                 self._service.interrupted(call)
-                if manner.interrupt_keeps:
+                if policy.interrupt_keeps:
                     self._keep(call, kept)
                 else:
                     self._service.abandon(call)
@@ -153,11 +153,11 @@ class Client(Begun):
             if failures[0] is not _AGAIN:
                 raise failures.pop()  # in a variable, it and its callers' frames would keep each other alive
 
-    def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner, within: int) -> bool:
+    def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
         """As `call`, for what has nothing to answer: does not wait. False: nothing was said, and it is to be asked."""
-        call = PendingCall(target, operation, arguments, manner)
+        call = PendingCall(target, operation, arguments, policy)
         call.within = within
-        return not self.closed and ahead.say(self._service, call)
+        return not self.closed and one_way_calls.say(self._service, call)
 
     def holds_are_valid(self, session: int) -> bool:
         """False once that session is lost, and then for ever."""
@@ -166,13 +166,13 @@ class Client(Begun):
             return self._service.holds(present)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
-    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
-        """Nobody uses this target any more; unless `leash` still gives something when the garbage collector has done.
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
+        """Nobody uses this target any more; unless `pin` still gives something when the garbage collector has done.
         Safe from `__del__` and finalizers: enqueues, nothing else.
         """
-        self._service.detach(target, leash)
+        self._service.detach(target, pin)
         if self._inner is not None:
-            self._inner.detach(target, leash)
+            self._inner.detach(target, pin)
 
     @property
     def state(self) -> State:
@@ -220,7 +220,7 @@ class Client(Begun):
         if self._inner is not None:
             self._inner.close()
 
-    # --- for locks that stay in this process (`keeping`)
+    # --- for locks that stay in this process (`keep_protocol`)
 
     def keeps_in(self) -> ClientSession | None:
         """The session in which a lock may be kept; None: the user wants none kept, or no thread would give it back."""
@@ -242,9 +242,9 @@ class Client(Begun):
     # --- calls inside the service thread: the collector has run a finalizer there, or a handler of the logger uses a
     # queue of ours. Nobody would read the answer.
 
-    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner) -> Answer:
+    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
         """What has nothing to answer is sent and not waited for."""
-        call = PendingCall(target, operation, arguments, manner)
+        call = PendingCall(target, operation, arguments, policy)
         call.unwaited = True
         session = self._service.session
         if session is None or not session.begin(call):
@@ -275,8 +275,8 @@ class Client(Begun):
         link = service.dialer.link
         if service.ident == _get_ident() or not service.threaded:
             service.serve(call, most_s)
-        elif link is None or not reading.read_own(link, call, self._clock, service.wake, most_s):
-            if call.manner.hands_out:
+        elif link is None or not reader.read_own(link, call, self._clock, service.wake, most_s):
+            if call.policy.hands_out:
                 check_room()
             if not service.started:
                 service.start()
@@ -296,7 +296,7 @@ class Client(Begun):
             return
         written = link.written
         if not link.flush() and link.broken is None:
-            reading.step_aside(link, service.wake)
+            reader.step_aside(link, service.wake)
             if not call.wake.acquire(True, STUCK_S):
                 link.check_stuck(written)
         if link.broken is not None or link.unsent:
@@ -310,7 +310,7 @@ class Client(Begun):
             return call.error
         if call.status == _ERROR:
             failure = from_wire(*call.value)
-            if call.session is not None and call.lane is not None:
+            if call.session is not None and call.call_slot is not None:
                 call.session.finish(call)
             if type(failure) is ObjectGone and call.target.name not in str(failure):
                 return ObjectGone(f"{call.target}: {failure}")  # a deleted object has no name any more, but ours has
@@ -331,7 +331,7 @@ class Client(Begun):
         return True
 
     def _verdict(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """The call's time is up. False: nobody says anything, and this manner of call goes without a verdict."""
+        """The call's time is up. False: nobody says anything, and this policy of call goes without a verdict."""
         assert deadline is not None
         session = call.session
         match when_late(call, over=session is not None and not self._service.holds(session)):
@@ -345,7 +345,7 @@ class Client(Begun):
                 self._service.abandon(call)
                 return False
         self._service.withdraw(call)
-        until = deadline.last if call.manner.patience else float("inf")
+        until = deadline.last if call.policy.patience else float("inf")
         while not call.settled:
             left = until - self._clock()
             if left <= 0:
@@ -366,7 +366,7 @@ class Client(Begun):
             return _AGAIN
         if fate is Fate.UNREACHABLE:
             return self._unreachable(f"{call.operation} of {call.target}")
-        return from_wire(call.manner.expired, "") if call.manner.expired else None
+        return from_wire(call.policy.expired, "") if call.policy.expired else None
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
         """Interrupted, and not to be left before the verdict: the lock is held again then. Further interrupts wait."""
@@ -384,8 +384,8 @@ class Client(Begun):
         if kept is not None:
             kept(answer)
 
-    def _deadline(self, manner: Manner, timeout: float | None) -> Deadline:
-        if manner.parks:
+    def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline:
+        if policy.parks:
             assert timeout is not None
             return Deadline(timeout, self.settings.patience, self._clock())
         return Deadline(self.settings.lease, 0.0, self._clock())

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the embedded local group lives: one durable replica for this user on this machine. (`starting` starts it.)
+"""Where the embedded local group lives: one durable replica for this user on this machine. (`embedded_start` starts
+it.)
 
 Its directory is $XDG_STATE_HOME/dthreading/<machine id> (~/.local/state/dthreading/<machine id>): the machine's id is
 in it because homes are shared between machines. Root's is in root's own home, also where `sudo` has kept the HOME of
@@ -24,9 +25,9 @@ from io import open
 from typing import Final
 
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.loading import loading
-from dthreading.wire.making import home_folder, make_folders
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.platforms import IS_LINUX
+from dthreading.wire.private_files import home_folder, make_folders
 from dthreading.wire.text import absolute
 
 __all__ = ["check_place", "directory", "guard", "private_folder", "server_name"]

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """One connection to one replica: the handshake, frames to messages, and a write end that many threads share. (Who
-reads is decided in `reading`.)
+reads is decided in `reader`.)
 
 `outbox` takes frames from any thread; whoever has put one in calls `flush`, which writes all that is there in one
 system call, or leaves it to the thread that is writing already (which looks again before it goes). The write lock
@@ -19,8 +19,8 @@ from collections import deque
 from errno import errorcode
 from typing import TYPE_CHECKING, Final
 
+from dthreading.connection.os_calls import Descriptor, raised
 from dthreading.connection.read_role import ReadRole
-from dthreading.connection.system import Descriptor, raised
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth import UNIX, Binding, Connector, refusal
 from dthreading.wire.codec import decode, encode
@@ -28,7 +28,7 @@ from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
 from dthreading.wire.platforms import IS_POSIX
-from dthreading.wire.sockets import AF_UNIX, connect, to_unix
+from dthreading.wire.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
     from dthreading.connection.resolve import Endpoint
@@ -346,7 +346,7 @@ class _Handle:
 
 
 def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
-    """A socket where a program's own files do not come (see `system`), and what closes it."""
+    """A socket where a program's own files do not come (see `os_calls`), and what closes it."""
     made = socket.socket(family, socket.SOCK_STREAM)
     if not IS_POSIX:
         return made, _Handle(made)

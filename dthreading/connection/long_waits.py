@@ -11,10 +11,10 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.connection.asking import ask_any
-from dthreading.connection.system import Thread
-from dthreading.connection.telling import INFO, logger
-from dthreading.connection.threads import thread_token
+from dthreading.connection.admin_client import ask_any
+from dthreading.connection.notifier import INFO, logger
+from dthreading.connection.os_calls import Thread
+from dthreading.connection.thread_ids import thread_token
 from dthreading.errors import DThreadingError, NotAllowed
 from dthreading.session import ACQUIRE
 from dthreading.wire.platforms import LOCK_WAIT_S
@@ -43,13 +43,13 @@ the thread runs, whose tasks all wait with it."""
 
 def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
     """Until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, when that has taken long."""
-    if call.is_long and (most_s < 0 or call.manner.interrupt_keeps):  # a Condition's waiter needs its lock back
+    if call.is_long and (most_s < 0 or call.policy.interrupt_keeps):  # a Condition's waiter needs its lock back
         _wait_noted(call, most_s)
     elif call.is_long or 0 <= most_s <= LONG_S:
         _wait(call, most_s)
     elif not _wait(call, LONG_S):
         call.is_long = True
-        if call.manner is ACQUIRE and logger.hears(INFO) and not _is_logging() and _is_first(call):
+        if call.policy is ACQUIRE and logger.hears(INFO) and not _is_logging() and _is_first(call):
             with contextlib.suppress(RuntimeError):  # too many threads
                 Thread(target=_tell, args=(call, settings), name="dthreading-log", daemon=True).start()
 

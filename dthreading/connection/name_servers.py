@@ -36,7 +36,7 @@ SYSTEM_TRY_S: Final = 2.0
 """How long a name server of the system may take, which may have to ask others."""
 
 CHOSEN_TRY_S: Final = 0.6
-"""The same for one of the settings: three of them within the time that a client waits for a look-up (see `finding`).
+"""The same for one of the settings: three of them within the time that a client waits for a look-up (see `discovery`).
 They may be replicas, of which one is down."""
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading import config
 from dthreading.connection.client import TIMEOUT_MAX, Client
-from dthreading.connection.threads import renumber, thread_token
+from dthreading.connection.thread_ids import renumber, thread_token
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,11 +46,11 @@ def client() -> Client:
     return made
 
 
-def drop(target: Target, leash: Callable[[], object] | None = None) -> None:
+def drop(target: Target, pin: Callable[[], object] | None = None) -> None:
     """A proxy of `target` is gone: `Client.detach`, where there is a client. For finalizers."""
     present = _clients.get(_CLIENT)
     if present is not None:
-        present.detach(target, leash)
+        present.detach(target, pin)
 
 
 def has_group() -> bool:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.link import Link
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire import channel, silence
+from dthreading.wire import dead_peers, tls_channel
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.limits import HANDSHAKE_FRAME_BYTES_MAX
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 __all__ = ["SecureLink"]
 
 STUCK_S: Final = 1.0
-"""A thread that has the TLS object for so long will not come back to it: see `dialing`."""
+"""A thread that has the TLS object for so long will not come back to it: see `dialer`."""
 
 
 class _Opener(FrameDecoder):
@@ -53,7 +53,7 @@ class SecureLink(Link):
     encrypted = True
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
-        self._channel = channel.dial(identity, endpoint.host)  # first: its files may be missing
+        self._channel = tls_channel.dial(identity, endpoint.host)  # first: its files may be missing
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
         self._decoder = _Opener(self._open, HANDSHAKE_FRAME_BYTES_MAX)
@@ -86,7 +86,7 @@ class SecureLink(Link):
     def _connected(self) -> None:
         self._look_at_peer()
         with contextlib.suppress(OSError):  # it has ended again
-            self.watched = silence.watch(self.socket)
+            self.watched = dead_peers.watch(self.socket)
         self._channel.decrypt(b"")
         self._go_on()
 

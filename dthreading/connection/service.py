@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the thread behind a client does: it reconnects, keeps the lease alive, decides that it is lost, and reads where
-no calling thread does (see `reading`). One per process; `serving` has the thread itself.
+no calling thread does (see `reader`). One per process; `service_thread` has the thread itself.
 
 Everything that is said to it comes through containers whose single operations are atomic in C, and a wake-up;
 everything it says goes out through a `Link`, and to a waiter by the release of that waiter's raw lock. It sleeps until
 the next deadline: an idle client wakes for its keepalives only, and once a second where the group is on other machines,
-to see whether those are there. All that decides is in `session`, `route` and
-`reading`.
+to see whether those are there. All that decides is in `session`, `server_rotation` and
+`reader`.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ import select
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.connection import reading
-from dthreading.connection.dialing import Dialer
-from dthreading.connection.finding import Finder
+from dthreading.connection import reader
+from dthreading.connection.dialer import Dialer
+from dthreading.connection.discovery import Finder
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
-from dthreading.connection.presence import present_nonce
-from dthreading.connection.reporting import Reporter
-from dthreading.connection.serving import NEVER, Served
-from dthreading.connection.stumbling import Stumbles
-from dthreading.connection.system import poll as new_poll
-from dthreading.connection.system import sleep
-from dthreading.connection.unused import Unused
-from dthreading.connection.waking import Waker
+from dthreading.connection.os_calls import poll as new_poll
+from dthreading.connection.os_calls import sleep
+from dthreading.connection.presence_file import present_nonce
+from dthreading.connection.service_errors import ServiceErrors
+from dthreading.connection.service_thread import NEVER, Served
+from dthreading.connection.session_events import Reporter
+from dthreading.connection.unused_objects import UnusedObjects
+from dthreading.connection.waker import Waker
 from dthreading.session import Carrier, ClientSession, PendingCall, Target
 from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
@@ -89,10 +89,10 @@ class Service(Served):
         self.dialer = Dialer(self._finder, settings.lease, fresh=present_nonce if settings.embedded else fresh_nonce)
         self._requests: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._obeying = False
-        self._unused = Unused()
+        self._unused = UnusedObjects()
         self._reporter = Reporter(settings)
-        self._keeper = reading.Keeper()
-        self._stumbles = Stumbles(self.dialer, clock)
+        self._keeper = reader.Reader()
+        self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
         self.duties: list[Callable[[float], float | None]] = []
         """Called with the time in each turn. Each says when it wants the next one at the latest; None: it is done."""
@@ -114,7 +114,7 @@ class Service(Served):
 
     def interrupted(self, call: PendingCall) -> None:
         """Its caller was struck by an exception, at any step."""
-        if reading.give_up(call):
+        if reader.give_up(call):
             self.wake()
 
     def withdraw(self, call: PendingCall) -> None:
@@ -125,15 +125,15 @@ class Service(Served):
         """Its caller has gone."""
         call.abandoned = True
         if call.session is not None:
-            # At once, before the caller's next call borrows this very lane.
+            # At once, before the caller's next call borrows this very call slot.
             call.session.reclaim(call)
         self._ask(self._abandon, call)
 
-    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """From finalizers: noted for the next turn, without waking anybody."""
         session = self.session
         if session is not None and target in session.handles:
-            self._unused.append((target, leash))
+            self._unused.append((target, pin))
 
     def when_open(self, lock: Any) -> None:
         """Release `lock` once there is a session."""
@@ -178,8 +178,8 @@ class Service(Served):
     # --- the service thread ---
 
     def stumbled(self, error: BaseException) -> None:
-        self._stumbles.one(error, self.session)
-        reading.tell(self._news, self._reporter.refused)
+        self._errors.one(error, self.session)
+        reader.tell(self._news, self._reporter.refused)
 
     def turn(self, most_s: float = NEVER) -> None:
         self.turning = True
@@ -255,7 +255,7 @@ class Service(Served):
                 if self._news and link is not None and session is not None and self.threaded:
                     self._keeper.answered(link, session, now)
                     answers = answers and link.role.ours
-            reading.tell(self._news, self._reporter.refused)
+            reader.tell(self._news, self._reporter.refused)
             now = self._clock()
             answers = answers and now < due and not self._requests
         self._pass_on(session)
@@ -275,7 +275,7 @@ class Service(Served):
     def _pass_on(self, session: ClientSession | None) -> None:
         """What the session has to say goes to the socket, what it has heard to those who wait for it."""
         self.dialer.flush(self._clock)
-        reading.tell(self._news, self._reporter.refused)
+        reader.tell(self._news, self._reporter.refused)
         if self._opened and session is not None and session.id:
             while self._opened:
                 self._opened.popleft().release()
@@ -323,7 +323,7 @@ class Service(Served):
     def _withdraw(self, call: PendingCall) -> None:
         session = self._session_of(call)
         if session is not None:
-            session.withdraw(call, call.manner.expired)
+            session.withdraw(call, call.policy.expired)
         elif not call.settled:
             # Interrupted before it was even asked.
             call.abandoned = call.settled = True

@@ -17,7 +17,7 @@ from itertools import chain
 from types import CodeType, FunctionType
 from typing import Any, Final, TypeAlias
 
-from dthreading.wire.classes.trees import Refusal
+from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = [
     "binding_of",

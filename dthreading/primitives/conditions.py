@@ -9,12 +9,12 @@ import warnings
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from dthreading.connection import runtime
-from dthreading.connection.system import monotonic
-from dthreading.primitives import home
+from dthreading.connection.os_calls import monotonic
+from dthreading.primitives import local
 from dthreading.primitives.holds import Hold
 from dthreading.primitives.locks import Lock, RLock
-from dthreading.primitives.misplaced import named_by_keyword
 from dthreading.primitives.ownable import Ownable
+from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.sizes import whole
 from dthreading.session.calls import RELEASE, WAIT_CONDITION
@@ -54,16 +54,16 @@ class Condition(Proxy):
                 f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
                 " waiters stand on the servers, which know nothing of a lock of one process"
             )
-        self._proxy_init(name, stays=lock is None or isinstance(lock, home.AtHome))
-        if isinstance(self, home.AtHome):
+        self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local))
+        if isinstance(self, local.Local):
             private: Any = self
-            private._home_over(lock)
+            private._local_over(lock)
             return
         named = self._proxy_named.of_lock()
         if lock is None:
             lock = RLock._proxy_called(named)
-        elif isinstance(lock, home.AtHome):
-            home.share(lock, named)
+        elif isinstance(lock, local.Local):
+            local.share(lock, named)
         elif not lock._proxy_settled and lock._proxy_target.lifetime == Lifetime.PRIVATE:
             lock._proxy_be(named, ())
         self._lock: Lock | RLock = lock

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-from dthreading.primitives.records import Record, is_own, outliving
+from dthreading.primitives.process_records import Record, is_own, outliving
 
 __all__ = ["USES", "Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
 
@@ -49,7 +49,7 @@ class Holds(Record):
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
         self.local: Any = None
-        """The `LocalLock`, while this process keeps the lock. Who holds it there comes on record when that closes."""
+        """The `KeptLock`, while this process keeps the lock. Who holds it there comes on record when that closes."""
         self.uses_needed, self.uses_left = USES, 1
         self.counted_since = float("-inf")
 
@@ -58,7 +58,7 @@ class Holds(Record):
         self.uses_left = self.uses_needed
 
     def local_for(self, thread: int) -> Any:
-        """The `LocalLock`, unless `thread` has a hold of the group to end first, lost or not."""
+        """The `KeptLock`, unless `thread` has a hold of the group to end first, lost or not."""
         return None if thread in self._by_thread else self.local
 
     def of(self, thread: int) -> Hold | None:

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading import config
 from dthreading.connection import runtime
-from dthreading.connection.asking import ask_any
-from dthreading.connection.system import monotonic
-from dthreading.connection.unused import is_collecting
+from dthreading.connection.admin_client import ask_any
+from dthreading.connection.os_calls import monotonic
+from dthreading.connection.unused_objects import is_collecting
 from dthreading.projects import place_of
 
 if TYPE_CHECKING:
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
     from dthreading.session.calls import Target
 
-__all__ = ["Leash", "delete", "travelling"]
+__all__ = ["Pin", "delete", "travelling"]
 
 travelling: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
 """Private objects on their way to another process."""
 
 
-class Leash:
+class Pin:
     """Its end is the end of its proxy, which has the only reference to it."""
 
     __slots__ = ("__weakref__", "target")
@@ -43,11 +43,11 @@ class Leash:
         _let_go(self.target, weakref.ref(self) if is_collecting() else None)
 
 
-def _let_go(target: Target, leash: Callable[[], object] | None) -> None:
+def _let_go(target: Target, pin: Callable[[], object] | None) -> None:
     if target in travelling:
-        _lingering.append((monotonic(), target, leash))
+        _lingering.append((monotonic(), target, pin))
     else:
-        runtime.drop(target, leash)
+        runtime.drop(target, pin)
     while _lingering and _lingering[0][0] + LINGER_S <= monotonic():
         with contextlib.suppress(IndexError):  # somebody else was faster
             runtime.drop(*_lingering.popleft()[1:])

@@ -1,192 +1,215 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A shared lock while its process keeps it: threads take turns here, in order, and the group hears nothing.
+"""Private objects stay in their process, until they are shared: pickled, inherited by a fork, or asked for a
+`fence`. Nobody else can reach them before, so they are the interpreter's own and cost what those cost.
 
-All there is of it is a list, the line. Its first entry holds the lock. Each change of the line is one step in C, so it
-needs no lock of its own, and one rule makes the end safe: a thread changes the line, and *then* looks whether it is
-closed; whoever closes says so, and *then* copies the line. The first copy counts. Who holds the lock there has the
-group's hold from then on, on record as any other; who waits there goes on to wait in the group.
+A class that can do this has a second one, derived from it, which its private objects have while they are local
+(`Local`). Sharing makes a *twin* in the group, puts into it all that is in and around the object, and then the object
+becomes its twin: it gets the twin's name and its own class back. What is shared pays nothing for what is local.
 
-Whatever is unusual closes it: an interrupt, a wait in vain, a look at the fence. So there is one way to do those.
+Whoever is in the middle of a call while the object moves finds its local object closed, and goes on in the group.
 """
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
 from __future__ import annotations
 
 import _thread
 import contextlib
+import operator
 import os
-from typing import TYPE_CHECKING, Final, TypeAlias
+import weakref
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from dthreading.connection import runtime
-from dthreading.connection.keeping import IDLE_S, Keeping
-from dthreading.primitives.holds import USES, Hold, Holds
+from dthreading import config
+from dthreading.primitives.local_classes import LocalClass
+from dthreading.primitives.naming import Name, mint, name_at
+from dthreading.primitives.proxy import Proxy, local_class_of, remember
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable
 
-    from dthreading.primitives.lifetimes import Leash
-    from dthreading.session import ClientSession
+__all__ = ["Local", "busy", "forget", "has_complaint", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
 
-__all__ = ["ANYBODY", "LocalLock", "Turn", "consider"]
+sharing: Final = _thread.RLock()
+"""Held while an object moves. Whoever has to know where it has gone waits for this."""
 
-Turn: TypeAlias = tuple[int, _thread.LockType, int]
-"""An entry of the line: the thread, what it sleeps on, and how many levels of an RLock it has outside of this one."""
+homes: Final[set[weakref.ref[Local]]] = set()
+"""All that are local. Each operation of a set is one step in C, as its objects have no `__hash__` of their own."""
 
-ANYBODY: Final = 0
-"""For a thread: a Lock has no owner."""
+forget: Final = homes.discard
 
-GAP_S: Final = 0.1
-"""Uses are in a row if they are no further apart, on average."""
+moving: Final[dict[int, Proxy]] = {}
+"""The twins of those that are on their way, by id. An item of a queue may have that queue in it."""
 
-USES_MAX: Final = 64 * USES
-"""A lock that could not be kept, or not until it was idle, needs twice as many uses the next time, up to this."""
-
-OPENING_S: Final = 0.05
-"""So long the group's leave is waited for by whoever would not wait for the lock."""
-
-_OPENING: Final[Turn] = (ANYBODY, _thread.allocate_lock(), 0)
-"""First in line until the group has answered. Threads that wait there get the lock before, and new ones wait here."""
-
-_getpid: Final = os.getpid
-_get_ident: Final = _thread.get_ident
+_TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_born")
+"""What a proxy knows of its object in the group."""
 
 
-def consider(holds: Holds, leash: Leash) -> None:
-    """The lock has had as many uses as it needs: if they came in a row, it shall be kept."""
-    holds.count_anew()
-    client: object = runtime.client()  # that of `dthreading.testing.local` keeps nothing
-    if not isinstance(client, runtime.Client) or leash.target.lifetime == Lifetime.PRIVATE:
-        return
-    since, holds.counted_since = holds.counted_since, client._clock()  # noqa: SLF001 - that of the lease
-    if holds.counted_since - since <= holds.uses_needed * GAP_S and (session := client.keeps_in()) is not None:
-        client.add_duty(LocalLock(client, session, holds, leash).look)
+def on_its_way(proxy: Local) -> Proxy | None:
+    """Its twin. What an interrupt left behind of an earlier object in the same place is not."""
+    twin = moving.get(id(proxy))
+    return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
 
 
-class LocalLock(Keeping):
-    """One for all proxies of the lock, which find it in their record."""
+def has_complaint(proxy: Proxy) -> bool:
+    """Whether its first use is worth a word, and is still to come."""
+    return proxy._local_site is None and proxy._proxy_named.complaint is not None
 
-    def __init__(self, client: runtime.Client, session: ClientSession, holds: Holds, leash: Leash) -> None:
-        super().__init__(client, session, leash.target)
-        self._holds = holds
-        self._leash: Leash | None = leash
-        """The attachment stays, though its proxy may go."""
-        self._line = [_OPENING]
-        self._verdict: dict[str, tuple[list[Turn], Iterator[tuple[int, Hold]]]] = {}
-        """A dictionary, since `setdefault` decides between threads in one step."""
 
-    # --- threads that use it
+class Local(Proxy, metaclass=LocalClass):
+    """An object that nobody outside this process can reach. Its class has the layout of the shared one."""
 
-    def holder(self, thread: int) -> Turn | None:
-        """The innermost turn of that thread, if it holds the lock here."""
-        turn = next(iter(self._line), _OPENING)
-        return None if turn is _OPENING or (thread and thread != turn[0]) or self.is_closed else turn
+    __slots__ = ()
 
-    def is_open(self) -> bool:
-        """Whether what was just seen here is true."""
-        if self.clock() >= self._trusted_until or _getpid() != self._pid:
-            self._renew()
-        return not self.is_closed
+    _local_methods: ClassVar[Callable[[type[Proxy]], Any]]
+    """Gets those methods of a class that this one has others of."""
+    _local_replaces: ClassVar[Any]
+    """What they are in the shared class."""
 
-    def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: it is closed, and now is the time to ask the group, and then to `step_out`."""
-        line = self._line
-        if not turn[2] and (not blocking or timeout == 0) and self.holder(ANYBODY) is not None:
-            return False
-        if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
-            self._renew()
-        if turn[2]:
-            line.insert(0, turn)
-        else:
-            line.append(turn)
-        if next(iter(line), None) is turn and not self.is_closed:
-            return True
-        seconds = 0.0 if not blocking else IDLE_S if timeout < 0 else min(timeout, IDLE_S)
-        if self._wait(turn, seconds if self.fence else max(seconds, OPENING_S)) and self.is_open():
-            return True
-        if self.hands_over(turn):
-            if turn[2] or self._client.holds_are_valid(self._session.id):
-                return True
-            self._holds.forget(Hold(self.fence, self._session.id, 1))
-        elif turn not in list(line):
-            return True  # it had the Lock, and another thread has released that already
-        self._wait(turn, IDLE_S)
-        return None
+    def __init_subclass__(cls, *, shared: type[Proxy] | None = None) -> None:
+        super().__init_subclass__()
+        if shared is not None:
+            shared._local_shared = shared  # for calls that are under way when it moves
+            own = [name for name in dir(shared) if getattr(cls, name, None) is not getattr(shared, name, None)]
+            cls._local_methods = operator.attrgetter("__init__", *(name for name in own if not name.startswith("_")))
+            cls._local_replaces = cls._local_methods(shared)
+            local_class_of[shared] = cls
+        if hasattr(cls, "_local_shared"):
+            for name in ("__module__", "__name__", "__qualname__", "__doc__"):
+                setattr(cls, name, getattr(cls._local_shared, name))
 
-    def _wait(self, turn: Turn, seconds: float) -> bool:
-        """Until nobody is ahead of it. False: its time is up before, or it is closed meanwhile."""
-        line, wake, was_closed = self._line, turn[1], self.is_closed
-        until = self.clock() + seconds
-        wake.acquire(False)
-        # Without the GIL a search in the line itself could miss what moves up meanwhile.
-        while next(iter(line), None) is not turn and turn in list(line):
-            left = until - self.clock()
-            if left <= 0 or self.is_closed is not was_closed:
-                return False
-            self._client.sleep_on(wake, left)
-        return True
+    def _local_arguments(self) -> tuple[Any, ...]:
+        """With which its twin is made."""
+        return ()
 
-    def leave(self, turn: Turn) -> bool:
-        """As `release`, of what `holder` has given. False: that is for the record of holds, and the group."""
-        if self.clock() >= self._trusted_until:
-            self._renew()
-        has_left = self.step_out(turn)
-        if has_left and not self.is_closed:
-            return True
-        return not self.hands_over(turn) and has_left
+    def _local_move(self) -> None:
+        """Makes it the group's, with `sharing` held; or raises, and it is as it was."""
+        raise NotImplementedError
 
-    def step_out(self, turn: Turn) -> bool:
-        """Takes it out of the line, and wakes the next. False: somebody else has."""
-        line = self._line
-        try:
-            line.remove(turn)
-        except ValueError:
-            return False
-        if line:
-            self._wake_first()
-        return True
+    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
+        """A fork comes. Whether this object can do without the group until parent or child come to it."""
+        return False
 
-    def _wake_first(self) -> None:
-        try:  # noqa: SIM105 - `suppress` would be a tenth of a turn
-            self._line[0][1].release()
-        except (IndexError, RuntimeError):  # nobody is there; or he does not sleep, and looks before he does
-            pass
+    def _local_inherited(self, why: object) -> None:
+        """In a forked child that it could not be shared with: from here on it is the child's own."""
+        raise NotImplementedError
 
-    # --- the end
+    # --- its name, which few ever ask for
 
-    def hands_over(self, turn: Turn) -> bool:
-        """Closes it. Whether that turn has become a hold of the group."""
-        self.close()
-        return turn in self._verdict["holder"][0]
+    def _local_name(self) -> Name:
+        site = self._local_site
+        if site is not None:
+            self._proxy_named = name_at(site, id(self))
+            self._local_site = None
+        return self._proxy_named
 
-    def close(self) -> None:
-        self.is_closed = True
-        line = list(self._line)
-        thread, _, inner = line[0] if line else _OPENING
-        record = [(thread, Hold(self.fence, self._session.id, 1, inner=inner))] if thread else []
-        turns, unrecorded = self._verdict.setdefault("holder", (line[: inner + 1], iter(record)))
-        self._give_back(turns[0][0] if turns else ANYBODY)
-        self._holds.note_once(unrecorded)  # only now, or what the holder says of his hold could overtake that
-        for turn in turns:
-            with contextlib.suppress(ValueError):
-                self._line.remove(turn)
-            with contextlib.suppress(RuntimeError):
-                turn[1].release()
-        self._wake_first()
+    def _local_seed(self, seed: str) -> None:
+        """On both sides of a fork it gets its name from this."""
+        site = self._local_site
+        if site is not None and not site[3]:
+            self._local_site = (site[0], site[1], site[2], seed)
 
-    # --- the service thread, which alone puts one on record
+    def _local_call(self, named: Name) -> None:
+        """Nobody in the group knows it yet, so it can still be called otherwise."""
+        self._local_site = None
+        self._proxy_named = named
+        for name in _TWINS:
+            with contextlib.suppress(AttributeError):
+                delattr(self, name)
+        self._proxy_settled = False
 
-    def _begin(self) -> bool:
-        if self._holds.local is None:
-            self._holds.local = self
-        return self._holds.local is self
+    def _local_known(self) -> None:
+        """It has the name that it will have when it is shared."""
+        if not hasattr(self, "_proxy_target"):
+            self._local_shared._proxy_be(self, self._local_name(), self._local_arguments())
 
-    def _open(self) -> None:
-        self.step_out(_OPENING)
+    def _proxy_text(self) -> str:
+        if not hasattr(self, "_proxy_target"):
+            with sharing:
+                if isinstance(self, Local):  # else it has just moved
+                    self._local_known()
+        return self._proxy_target.name
 
-    def _end(self, *, idle: bool) -> None:
-        holds = self._holds
-        self._leash = None
-        if holds.local is self:
-            holds.local = None
-        holds.uses_left = holds.uses_needed = USES if idle else min(2 * holds.uses_needed, USES_MAX)
-        holds.counted_since = self.clock()
+    def _proxy_settle(self) -> None:
+        """Somebody has called a method of the shared class, as `map(Queue.get, queues)` does."""
+        share(self)
+        if not self._proxy_settled:
+            self._proxy_settle()
+
+    # --- the moment in which it is shared
+
+    def _local_twin(self) -> Any:
+        """The same object in the group, as yet unknown to anybody but the caller."""
+        twin = self._local_shared._proxy_called(self._local_name(), self._local_arguments())
+        twin._proxy_revived(self._proxy_state())
+        return twin
+
+    def _local_become(self, twin: Proxy) -> None:
+        """It knows what its twin knows. The local object is still what counts."""
+        for name in _TWINS:
+            if hasattr(twin, name):
+                setattr(self, name, getattr(twin, name))
+        remember(self)
+
+    def _local_stay(self) -> None:
+        """It was not to be. Next time its twin is another one, since the group may still know this one."""
+        self._local_call(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        twin = on_its_way(self)
+        if twin is not None:
+            return twin.__reduce_ex__(protocol)
+        share(self)
+        return self.__reduce_ex__(protocol)
+
+
+def soon_s() -> float:
+    """How long a fork or a pickle waits for the group, beyond its patience: one that is away must not hold up a fork. A
+    local one may have to be started first, which takes a while on a busy machine.
+    """
+    settings = config.bind()
+    return settings.lease if settings.embedded else 1e-3
+
+
+_NEVER: Final = contextlib.nullcontext()
+
+
+def busy(proxy: object) -> Any:
+    """The lock under which a private object runs the user's code: a barrier its action. That code may need `sharing`,
+    so a move takes this one first.
+    """
+    return getattr(proxy, "_local_busy", _NEVER)
+
+
+def share(proxy: Proxy, named: Name | None = None) -> None:
+    """From here on the group has it, and this process is one of those that use it.
+
+    Args:
+        proxy: whatever is local; what is shared stays as it is.
+        named: what it is called there, if not by a name of its own.
+
+    Raises:
+        GroupUnreachable: the group did not answer; the object stays local.
+        TypeError: it is a queue with an item that cannot be sent, and stays local.
+
+    """
+    with busy(proxy), sharing:
+        if isinstance(proxy, Local):
+            forget(weakref.ref(proxy))
+            if named is not None:
+                proxy._local_call(named)
+            try:
+                proxy._local_move()
+            finally:
+                if isinstance(proxy, Local):
+                    homes.add(weakref.ref(proxy, forget))
+
+
+if hasattr(os, "register_at_fork"):
+    # Nothing is half way when a process forks. One step in C each: no interrupt can come between.
+    os.register_at_fork(
+        before=sharing.acquire,
+        after_in_parent=sharing.release,
+        after_in_child=sharing._at_fork_reinit,  # type: ignore[attr-defined]
+    )

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, ClassVar
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives.holds import Hold
-from dthreading.primitives.local import ANYBODY, Turn
+from dthreading.primitives.kept_locks import ANYBODY, Turn
 from dthreading.primitives.ownable import Ownable
 from dthreading.session.calls import RELEASE, RESTORE
 

@@ -14,12 +14,12 @@ from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from dthreading.config import NAMING_VARIABLE
-from dthreading.connection.system import Descriptor, raised
-from dthreading.connection.telling import logger
-from dthreading.primitives import bytecode, unnamed
+from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import Descriptor, raised
+from dthreading.primitives import automatic_names, bytecode
 from dthreading.projects import place_of
-from dthreading.wire.dotted import attributes, dotted_name, is_own
-from dthreading.wire.loading import loading
+from dthreading.wire.dotted_names import attributes, dotted_name, is_own
+from dthreading.wire.lazy_import import loading
 
 __all__ = ["Lookalike", "in_table", "look_at"]
 
@@ -119,7 +119,7 @@ def _of_object(frame: FrameType) -> Lookalike | None:
             if attribute or not dotted:
                 dotted = f".{attribute or 'lock'}{dotted}"
         elif calls and store is not None and is_own(frame.f_globals):
-            named = ("", store.target) if store.is_global else unnamed.automatic_name(frame, call)
+            named = ("", store.target) if store.is_global else automatic_names.automatic_name(frame, call)
             return None if named is None else Lookalike(frame.f_globals, named[1] + dotted, is_table=False)
         elif not _is_returned(frame):
             return None

@@ -5,14 +5,14 @@ The package imports it when the first of them is asked for; so does whatever els
 """
 
 from dthreading.primitives import (  # noqa: F401 - private objects' classes
-    home_conditions,
-    home_read_write_lock,
-    home_signals,
-    inheriting,
+    forking,
+    local_conditions,
+    local_read_write_lock,
+    local_signals,
 )
-from dthreading.primitives.complaints import PrivateNameWarning
 from dthreading.primitives.lifetimes import delete
+from dthreading.primitives.naming_warnings import PrivateNameWarning
 
 __all__ = ["PrivateNameWarning", "delete"]
 
-inheriting.install()
+forking.install()

@@ -22,13 +22,13 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
 from dthreading.kinds import KINDS, Family, kinds_of
-from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
+from dthreading.primitives.naming_warnings import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
-from dthreading.wire.folders import is_installed
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.loading import loading
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.places import module_name, run_in
+from dthreading.wire.module_names import module_name, run_in
+from dthreading.wire.project_root import is_installed
 
 __all__ = ["Name", "PrivateNameWarning", "Site", "check", "mint", "name_at", "name_for", "name_given", "private_site"]
 
@@ -45,7 +45,7 @@ class Name(NamedTuple):
     text: str
     lifetime: Lifetime
     complaint: Complaint | None = None
-    """What is still to be said of this private name: see `unnamed`."""
+    """What is still to be said of this private name: see `automatic_names`."""
     place: Place | None = None
     """Of the module that makes the object."""
     attribute: str = ""
@@ -149,7 +149,7 @@ def _look_at(frame: FrameType, kind: str) -> None:
 
 def _lookalikes() -> Any:
     with loading():
-        from dthreading.primitives import lookalikes  # noqa: PLC0415 - as `unnamed`
+        from dthreading.primitives import lookalikes  # noqa: PLC0415 - as `automatic_names`
     return lookalikes
 
 
@@ -210,20 +210,22 @@ def name_for(instance: object, kind: str) -> Name:
     if frame is None:
         return Name(mint(kind), Lifetime.PRIVATE)
     with loading():
-        from dthreading.primitives import unnamed  # noqa: PLC0415 - brings `opcode`, and many name all their objects
-    if not hasattr(unnamed, "complain"):  # its last line: this is a signal handler in the middle of that import
+        from dthreading.primitives import automatic_names  # noqa: PLC0415 - brings `opcode`, and many name all their objects
+    if not hasattr(automatic_names, "complain"):  # its last line: this is a signal handler in the middle of that import
         return Name(mint(kind), Lifetime.PRIVATE, None, place)
     named = None
     if (id(frame.f_code), frame.f_lasti) not in _private:
-        if unnamed.is_never_named(frame) or unnamed.another_class_called(frame, instance):
+        if automatic_names.is_never_named(frame) or automatic_names.another_class_called(frame, instance):
             _look_at(frame, kind)
         else:
-            named = unnamed.automatic_name(frame, frame.f_lasti)
+            named = automatic_names.automatic_name(frame, frame.f_lasti)
     text = "" if named is None else ".".join(named)
     if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
         _taken.add(text)
         return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
-    complaint = unnamed.complain(frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None)
+    complaint = automatic_names.complain(
+        frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
+    )
     return Name(mint(_spot(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, complaint, place)
 
 

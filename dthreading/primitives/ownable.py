@@ -12,17 +12,17 @@ import functools
 from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading.connection import runtime
-from dthreading.connection.system import monotonic
-from dthreading.connection.telling import logger
+from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives import naming
-from dthreading.primitives.entering import STRIKES_MAX, Entered
 from dthreading.primitives.holds import Hold, Holds, generation, is_in_fork, is_inherited
-from dthreading.primitives.local import ANYBODY, LocalLock, consider
-from dthreading.primitives.misplaced import not_taken
+from dthreading.primitives.kept_locks import ANYBODY, KeptLock, consider
 from dthreading.primitives.naming import name_given, private_site
-from dthreading.primitives.proxy import FOR_EVER_S, at_home
-from dthreading.primitives.records import record_of
+from dthreading.primitives.positional_name import not_taken
+from dthreading.primitives.process_records import record_of
+from dthreading.primitives.proxy import FOR_EVER_S, local_class_of
+from dthreading.primitives.with_statement import STRIKES_MAX, Entered
 from dthreading.session.calls import ACQUIRE, READ, REENTER, TRY_ACQUIRE, TRY_REENTER
 from dthreading.wire.messages import Lifetime
 
@@ -38,11 +38,11 @@ class Ownable(Entered):
     """What Lock and RLock share, and what a Condition needs of either."""
 
     __slots__ = (
-        "_home_door",
-        "_home_exit",
-        "_home_lock",
-        "_home_release",
-        "_home_taker",
+        "_local_door",
+        "_local_exit",
+        "_local_lock",
+        "_local_release",
+        "_local_taker",
         "_proxy_born",
         "_proxy_holds",
     )
@@ -52,15 +52,15 @@ class Ownable(Entered):
     _proxy_born: int
     """In which generation of forked processes it was made."""
 
-    # While it is at home (`home_locks`):
-    _home_lock: Any
+    # While it is local (`local_locks`):
+    _local_lock: Any
     """The interpreter's."""
-    _home_taker: Iterator[bool]
+    _local_taker: Iterator[bool]
     """Its next value is whether the local lock could be taken at once: one step from the try to the answer."""
-    _home_exit: Any
-    _home_release: Any
+    _local_exit: Any
+    _local_release: Any
     """The ways out."""
-    _home_door: Any
+    _local_door: Any
     """None until somebody begins to move it."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
@@ -68,17 +68,17 @@ class Ownable(Entered):
             raise not_taken(self, misplaced[0])
         # What `_proxy_init` does, a call earlier: there are many locks.
         if name is not None:
-            self._proxy_be(name_given(self, name, alone=type(self) in at_home), ())
+            self._proxy_be(name_given(self, name, alone=type(self) in local_class_of), ())
             return
-        home = at_home.get(type(self))
-        site = private_site(1, self._proxy_kind) if home is not None else None
-        if home is None or site is None:
+        local = local_class_of.get(type(self))
+        site = private_site(1, self._proxy_kind) if local is not None else None
+        if local is None or site is None:
             self._proxy_init(name)
             return
-        self.__class__ = home  # which has the same layout
+        self.__class__ = local  # which has the same layout
         self._proxy_settled = False
-        self._home_site = site
-        self._home_begin()
+        self._local_site = site
+        self._local_begin()
 
     def _proxy_be(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
         Entered._proxy_be(self, named, arguments)  # noqa: SLF001 - not by `super`, which takes longer
@@ -139,7 +139,7 @@ class Ownable(Entered):
                 f" {hold.fence} with it; somebody else may hold it now"
             )
 
-    def _acquire_local(self, local: LocalLock, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+    def _acquire_local(self, local: KeptLock, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
         """`outer`: how many levels this thread has there already."""
         turn = (thread, _thread.allocate_lock(), outer)
         since = local.clock() if timeout > 0 else 0.0
@@ -151,7 +151,7 @@ class Ownable(Entered):
                 local.step_out(turn)
                 return self.acquire(blocking, timeout)
             if timeout > 0:
-                timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another manner
+                timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another policy
             return self._acquire(blocking, timeout, begun=functools.partial(local.step_out, turn))
         except BaseException:
             is_held = local.hands_over(turn)
@@ -160,7 +160,7 @@ class Ownable(Entered):
                 self._give_back()
             raise
 
-    def _release_local(self, local: LocalLock, thread: int) -> bool:
+    def _release_local(self, local: KeptLock, thread: int) -> bool:
         """False: that thread holds nothing there."""
         turn = local.holder(thread)
         if turn is None:
@@ -179,17 +179,17 @@ class Ownable(Entered):
         # The arguments were checked: by the interpreter's own lock, so its errors are those of the running version.
         thread = runtime.thread_token()
         if not blocking or timeout == 0:
-            arguments, manner, seconds = (False, thread), TRY_REENTER if within else TRY_ACQUIRE, None
+            arguments, policy, seconds = (False, thread), TRY_REENTER if within else TRY_ACQUIRE, None
         else:
-            arguments, manner = (True, thread), REENTER if within else ACQUIRE
+            arguments, policy = (True, thread), REENTER if within else ACQUIRE
             seconds = None if timeout == -1 or timeout > FOR_EVER_S else float(timeout)
         answer: Answer | None = None
         hold: Hold | None = None
         try:
             if begun is None:
-                answer = self._ask("acquire", arguments, manner, seconds, within=within)
+                answer = self._ask("acquire", arguments, policy, seconds, within=within)
             else:
-                answer = runtime.client().call(self._proxy_target, "acquire", arguments, manner, seconds, begun=begun)
+                answer = runtime.client().call(self._proxy_target, "acquire", arguments, policy, seconds, begun=begun)
             if answer.value is False:
                 return False
             hold = self._hold_in(answer)
@@ -197,7 +197,7 @@ class Ownable(Entered):
             holds.note(thread, hold)
             holds.uses_left -= 1
             if holds.uses_left <= 0:
-                consider(holds, self._proxy_leash)
+                consider(holds, self._proxy_pin)
             granted = True
             return granted  # noqa: RET504 - see Entered.__enter__
         except BaseException:

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 from dthreading import config
 from dthreading.connection import runtime
 from dthreading.errors import WrongGroup
-from dthreading.primitives import former, leaving, lifetimes, naming
-from dthreading.primitives.lifetimes import Leash
+from dthreading.primitives import exit_warning, legacy_pickles, lifetimes, naming
+from dthreading.primitives.lifetimes import Pin
 from dthreading.session.calls import READ, Target
-from dthreading.wire.groups import descends
+from dthreading.wire.group_ids import descends
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dthreading.session.calls import Answer, Manner
+    from dthreading.session.calls import Answer, CallPolicy
 
 __all__ = ["Proxy", "private", "timeout_in_seconds"]
 
@@ -57,15 +57,15 @@ class _Shown:
         return self if proxy is None else proxy._proxy_text()
 
 
-at_home: Final[dict[type[Proxy], Any]] = {}
+local_class_of: Final[dict[type[Proxy], Any]] = {}
 """Of each class whose private objects stay in this process until they are shared: the class that these have till then.
 An object of a class that is not here, one of the user's own for instance, is the group's from the start."""
 
 
-def _home_of(cls: type[Proxy]) -> Any:
+def _local_of(cls: type[Proxy]) -> Any:
     """That class, unless somebody has replaced methods of the one that he knows, as tests do: it has others."""
-    home = at_home.get(cls)
-    return home if home is not None and home._home_methods(cls) == home._home_replaces else None
+    local = local_class_of.get(cls)
+    return local if local is not None and local._local_methods(cls) == local._local_replaces else None
 
 
 class Proxy:
@@ -73,10 +73,10 @@ class Proxy:
 
     __slots__ = (
         "__weakref__",
-        "_home",
-        "_home_site",
-        "_proxy_leash",
+        "_local",
+        "_local_site",
         "_proxy_named",
+        "_proxy_pin",
         "_proxy_settled",
         "_proxy_target",
     )
@@ -86,17 +86,17 @@ class Proxy:
     _proxy_probe: ClassVar[tuple[str, tuple[Any, ...]]]
     """The cheapest operation that changes nothing, with its arguments."""
 
-    _home: Any
+    _local: Any
     """What it is in this process, if not a lock."""
-    _home_site: naming.Site | None
+    _local_site: naming.Site | None
     """Where it was made, until it needs a name."""
-    _home_shared: ClassVar[type[Any]]
-    """Of a class that is `at_home`, and of what its objects have at home: itself."""
+    _local_shared: ClassVar[type[Any]]
+    """Of a class that has a local one, and of what its objects have while local: itself."""
 
     _proxy_target: Target
     _proxy_named: naming.Name
     _proxy_settled: bool
-    _proxy_leash: Leash
+    _proxy_pin: Pin
 
     if TYPE_CHECKING:
 
@@ -112,22 +112,22 @@ class Proxy:
         if name is not None:
             self._proxy_be(naming.name_given(self, name, 1), arguments)
             return
-        home = _home_of(type(self)) if stays else None
-        site = naming.private_site(2, self._proxy_kind) if home is not None else None
+        local = _local_of(type(self)) if stays else None
+        site = naming.private_site(2, self._proxy_kind) if local is not None else None
         if site is None:
             named = naming.name_for(self, type(self).__name__)
-            if home is None or named.lifetime != Lifetime.PRIVATE:
+            if local is None or named.lifetime != Lifetime.PRIVATE:
                 self._proxy_be(named, arguments)
                 return
             self._proxy_named = named
-        assert home is not None
-        self.__class__ = home
+        assert local is not None
+        self.__class__ = local
         self._proxy_settled = False
-        self._home_site = site
-        self._home_begin(*arguments)
+        self._local_site = site
+        self._local_begin(*arguments)
 
-    def _home_begin(self, *arguments: Any) -> None:
-        """Of a class that is `at_home`: what the object is in this process."""
+    def _local_begin(self, *arguments: Any) -> None:
+        """Of a class that has a local one: what the object is in this process."""
         raise NotImplementedError
 
     def _proxy_be(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
@@ -135,11 +135,11 @@ class Proxy:
         self._proxy_named = named
         lifetime = named.lifetime
         self._proxy_target = target = Target("", named.text, self._proxy_kind, arguments, lifetime)
-        self._proxy_leash = Leash(target)
+        self._proxy_pin = Pin(target)
         if lifetime == _PRIVATE:
             remember(self)
         elif named.attribute and self._proxy_kind.endswith("Queue"):
-            leaving.leaves_items()
+            exit_warning.leaves_items()
 
     def _proxy_settle(self) -> None:
         """The first use. It may run in two threads at once; both do the same."""
@@ -161,13 +161,13 @@ class Proxy:
 
     def _proxy_point_to(self, target: Target) -> None:
         self._proxy_target = target
-        self._proxy_leash = Leash(target)
+        self._proxy_pin = Pin(target)
 
     def _ask(
         self,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         timeout: float | None = None,
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
@@ -176,12 +176,12 @@ class Proxy:
         if not self._proxy_settled:
             self._proxy_settle()
         return runtime.client().call(
-            self._proxy_target, operation, arguments, manner, timeout, others=others, kept=kept, within=within
+            self._proxy_target, operation, arguments, policy, timeout, others=others, kept=kept, within=within
         )
 
-    def _proxy_exist(self, manner: Manner, seconds: float | None) -> None:
+    def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
         """Has the group make the object, if there is none yet."""
-        self._ask(*self._proxy_probe, manner, seconds)
+        self._ask(*self._proxy_probe, policy, seconds)
 
     def _peek(self, operation: str, *arguments: Any) -> Any:
         """What a read answers; None when it cannot be had, for `repr`, which must not fail."""
@@ -213,7 +213,7 @@ class Proxy:
             target = self._proxy_target
         if target.lifetime == Lifetime.PRIVATE:
             lifetimes.travelling.add(target)
-        servers = config.bind().servers or (former.SERVERS if target in former.stayed else "")
+        servers = config.bind().servers or (legacy_pickles.SERVERS if target in legacy_pickles.stayed else "")
         group = (runtime.client().cluster, servers)
         described = (target.namespace, target.name, target.kind, target.arguments, target.lifetime)
         return (_revive, (type(self), group, described, self._proxy_state()))
@@ -276,10 +276,10 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
             f" bound to the group {here}"
         )
     proxy._proxy_settled = True
-    if servers == former.SERVERS:
-        target.namespace = former.home(namespace, name, kind, lifetime)
+    if servers == legacy_pickles.SERVERS:
+        target.namespace = legacy_pickles.home(namespace, name, kind, lifetime)
         if target.namespace == namespace:
-            former.stayed.add(target)
+            legacy_pickles.stayed.add(target)
     proxy._proxy_revived(state)
     if target.namespace != namespace:
         proxy._proxy_moved()

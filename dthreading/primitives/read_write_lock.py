@@ -10,14 +10,14 @@ import _thread
 from typing import Any, ClassVar, Final, NamedTuple, Never
 
 from dthreading.connection import runtime
-from dthreading.connection.system import monotonic
-from dthreading.connection.telling import logger
+from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
-from dthreading.primitives.entering import STRIKES_MAX, WithBlock
 from dthreading.primitives.holds import is_in_fork
-from dthreading.primitives.misplaced import not_taken
+from dthreading.primitives.positional_name import not_taken
+from dthreading.primitives.process_records import Record, outliving, record_of
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.records import Record, outliving, record_of
+from dthreading.primitives.with_statement import STRIKES_MAX, WithBlock
 from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
@@ -202,7 +202,7 @@ class ReadWriteLock(Proxy):
         if question is None:
             return True
         try:
-            answer = self._ask("acquire", question.arguments, question.manner, seconds or None, within=question.within)
+            answer = self._ask("acquire", question.arguments, question.policy, seconds or None, within=question.within)
             return self._note(thread, writes, answer)
         except BaseException:
             if answer is not None:
@@ -270,8 +270,8 @@ class ReadWriteLock(Proxy):
                 self._proxy_holds.note(thread, (*levels, level))
                 return None
         within = levels[0].session if levels else 0
-        manner = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
-        return Question(self._proxy_target, "acquire", (waits, thread, writes), manner, (), within)
+        policy = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
+        return Question(self._proxy_target, "acquire", (waits, thread, writes), policy, (), within)
 
     def _note(self, thread: int, writes: bool, answer: Answer) -> bool:
         """Whether that is a grant, which is on record then: once, however often this is called."""

@@ -8,14 +8,14 @@ import warnings
 from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading.connection import runtime
-from dthreading.connection.telling import logger
+from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
-from dthreading.primitives.entering import STRIKES_MAX, Entered
 from dthreading.primitives.holds import generation, is_in_fork
-from dthreading.primitives.misplaced import named_by_keyword, not_taken
+from dthreading.primitives.permits_and_tasks import PARENTS, Taking
+from dthreading.primitives.positional_name import named_by_keyword, not_taken
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.sizes import whole
-from dthreading.primitives.taking import PARENTS, Taking
+from dthreading.primitives.with_statement import STRIKES_MAX, Entered
 from dthreading.session.calls import (
     ACQUIRE,
     CHANGE,
@@ -26,7 +26,7 @@ from dthreading.session.calls import (
     WAIT_BARRIER,
     WAIT_EVENT,
     Answer,
-    Manner,
+    CallPolicy,
 )
 from dthreading.session.endings import CHANGES
 
@@ -42,7 +42,7 @@ _LEFT = (
     "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
 )
 
-CHANGE_IN_TURN = Manner(parks=True, on_lost=CHANGES)
+CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
 """Barrier.abort and reset: they wait for the end of an action that runs."""
 
 
@@ -164,9 +164,9 @@ class Event(Proxy):
     __module__ = "dthreading"
     _proxy_kind: ClassVar = "Event"
     _proxy_probe = ("is_set", ())
-    __slots__ = ("__dict__", "_home_readable")
-    _home_readable: Any
-    """While it is at home: `_home`, or None once that is closed."""
+    __slots__ = ("__dict__", "_local_readable")
+    _local_readable: Any
+    """While it is local: `_local`, or None once that is closed."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:

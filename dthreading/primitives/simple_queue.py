@@ -8,10 +8,10 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from dthreading.connection import runtime
-from dthreading.connection.telling import logger
+from dthreading.connection.notifier import logger
 from dthreading.errors import ItemUnreadable
-from dthreading.primitives import parcels
-from dthreading.primitives.misplaced import named_by_keyword
+from dthreading.primitives import large_items
+from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.session.calls import PUT_SIMPLE, READ
 from dthreading.wire.values import decode_item, encode_item
@@ -91,11 +91,11 @@ class SimpleQueue(Proxy, Generic[T]):
             raise failure
 
     def _send(self, item: T) -> None:
-        body = parcels.send(self, encode_item(item, self._serializer))
+        body = large_items.send(self, encode_item(item, self._serializer))
         try:
             self._ask("put", (False, body, None, runtime.thread_token()), PUT_SIMPLE)
         except BaseException:
-            parcels.give_up(self, body)
+            large_items.give_up(self, body)
             raise
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
@@ -104,7 +104,7 @@ class SimpleQueue(Proxy, Generic[T]):
             raise ValueError("'timeout' must be a non-negative number")
         seconds = timeout_in_seconds(timeout) if block else None
         waits = bool(block) and seconds != 0
-        body = parcels.get(self, runtime.thread_token(), seconds, waits=waits).value
+        body = large_items.get(self, runtime.thread_token(), seconds, waits=waits).value
         item: T = read_item(self, body, self._serializer)
         return item
 

@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client's session with the group, without I/O. A map: `calls` is what a call is, `endings` what is promised when
-its session ends, `fate` what becomes of one that is not answered, `lease` how long we may believe to live, `opening`
-how one session follows another, `words` what may be said and what means anything, `core` the session that sends calls,
-again and again, until they are answered.
-"""
+"""A client's session, without I/O: numbered calls, resending, the lease, and what a lost session means."""
 
 from __future__ import annotations
 
@@ -26,16 +22,16 @@ from dthreading.session.calls import (
     WAIT_CONDITION,
     WAIT_EVENT,
     Answer,
+    CallPolicy,
     Carrier,
-    Manner,
     PendingCall,
     Question,
     Target,
 )
 from dthreading.session.core import ClientSession
 from dthreading.session.endings import OnLost, loss
-from dthreading.session.fate import Deadline, Fate, lost_by, when_late, when_lost
 from dthreading.session.lease import State
+from dthreading.session.retry_policy import Deadline, Fate, lost_by, when_late, when_lost
 
 __all__ = [
     "ACQUIRE",
@@ -56,11 +52,11 @@ __all__ = [
     "WAIT_CONDITION",
     "WAIT_EVENT",
     "Answer",
+    "CallPolicy",
     "Carrier",
     "ClientSession",
     "Deadline",
     "Fate",
-    "Manner",
     "OnLost",
     "PendingCall",
     "Question",

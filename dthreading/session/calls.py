@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a call is: how it behaves when nothing goes as planned, what it is made to, and what is known of one on its way.
 
-The table of manners says for each operation how it behaves, and in which row of `endings` it stands.
+The table of policies says for each operation how it behaves, and in which row of `endings` it stands.
 """
 
 from itertools import count
@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "Carrier", "Lane", "Manner", "PendingCall", "Question", "Target", "turns"]
+__all__ = ["Answer", "CallPolicy", "CallSlot", "Carrier", "PendingCall", "Question", "Target", "turns"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -20,7 +20,7 @@ turns: Final = count(1)
 """For `PendingCall.turn`."""
 
 
-class Manner(NamedTuple):
+class CallPolicy(NamedTuple):
     """How a call behaves when nothing goes as planned; one constant below for each row of the table."""
 
     parks: bool
@@ -46,36 +46,36 @@ class Manner(NamedTuple):
     """The error of a timed call that was never sent, or is not asked again as its time is up; "" answers False."""
 
 
-ACQUIRE: Final = Manner(parks=True, hands_out=True, patience=True, on_lost=TAKES)
-TRY_ACQUIRE: Final = Manner(parks=False, hands_out=True, on_lost=TAKES)
-REENTER: Final = Manner(parks=True, hands_out=True, patience=True, on_lost=USES)
+ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=TAKES)
+TRY_ACQUIRE: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES)
+REENTER: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=USES)
 """acquire of an RLock by the thread that holds it."""
-TRY_REENTER: Final = Manner(parks=False, hands_out=True, on_lost=USES)
-RELEASE: Final = Manner(parks=False, on_lost=USES, early=True)
+TRY_REENTER: Final = CallPolicy(parks=False, hands_out=True, on_lost=USES)
+RELEASE: Final = CallPolicy(parks=False, on_lost=USES, early=True)
 """release, release_save, notify."""
-RESTORE: Final = Manner(parks=True, hands_out=True, on_lost=USES)
+RESTORE: Final = CallPolicy(parks=True, hands_out=True, on_lost=USES)
 """acquire_restore."""
-WAIT_CONDITION: Final = Manner(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
+WAIT_CONDITION: Final = CallPolicy(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
 """What it carries is the notification: unless it arrived, somebody else gets it."""
-PUT: Final = Manner(parks=True, on_lost=CHANGES, expired="full")
-OFFER: Final = Manner(parks=True, hands_out=True, on_lost=CHANGES)
+PUT: Final = CallPolicy(parks=True, on_lost=CHANGES, expired="full")
+OFFER: Final = CallPolicy(parks=True, hands_out=True, on_lost=CHANGES)
 """A coroutine's put, which an undo takes back."""
-PUT_NOWAIT: Final = Manner(parks=False, on_lost=CHANGES)
-PUT_SIMPLE: Final = Manner(parks=False, on_lost=CHANGES, silent=True)
+PUT_NOWAIT: Final = CallPolicy(parks=False, on_lost=CHANGES)
+PUT_SIMPLE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
 """Into a queue that is never full."""
-CHANGE: Final = Manner(parks=False, on_lost=CHANGES, silent=True)
+CHANGE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
 """Event.set and clear, task_done, shutdown, set_maxsize."""
 RELEASE_PERMITS: Final = CHANGE._replace(early=True)
-END_ACTION: Final = Manner(parks=False, on_lost=ACTS, silent=True)
-GET: Final = Manner(parks=True, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True, expired="empty")
-GET_NOWAIT: Final = Manner(parks=False, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True)
-WAIT_BARRIER: Final = Manner(parks=True, hands_out=True, on_lost=GATHERS, expired="broken")
-WAIT_EVENT: Final = Manner(parks=True, patience=True, on_lost=TAKES)
-JOIN: Final = Manner(parks=True, on_lost=TAKES)
-READ: Final = Manner(parks=False, on_lost=TAKES)
-CALL: Final = Manner(parks=False, on_lost=CHANGES)
+END_ACTION: Final = CallPolicy(parks=False, on_lost=ACTS, silent=True)
+GET: Final = CallPolicy(parks=True, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True, expired="empty")
+GET_NOWAIT: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True)
+WAIT_BARRIER: Final = CallPolicy(parks=True, hands_out=True, on_lost=GATHERS, expired="broken")
+WAIT_EVENT: Final = CallPolicy(parks=True, patience=True, on_lost=TAKES)
+JOIN: Final = CallPolicy(parks=True, on_lost=TAKES)
+READ: Final = CallPolicy(parks=False, on_lost=TAKES)
+CALL: Final = CallPolicy(parks=False, on_lost=CHANGES)
 """A method of a user's own class, which does not wait."""
-CALL_GUARDED: Final = Manner(parks=True, on_lost=CHANGES)
+CALL_GUARDED: Final = CallPolicy(parks=True, on_lost=CHANGES)
 """One that may. In vain, it answers False."""
 
 
@@ -120,7 +120,7 @@ class Question(NamedTuple):
     target: Target
     operation: str
     arguments: tuple[Any, ...]
-    manner: Manner
+    policy: CallPolicy
     others: tuple[Target, ...] = ()
     within: int = 0
 
@@ -156,7 +156,7 @@ class PendingCall:
     read_until = 0.0
     is_long = is_deadlocked = False
     session: Carrier | None = None
-    lane: "Lane | None" = None
+    call_slot: "CallSlot | None" = None
     number = 0
     frame = b""
     sent = False
@@ -166,18 +166,18 @@ class PendingCall:
     abandoned = False
     """Its caller has gone."""
     unwaited = False
-    """Nobody waits for its end: whoever settles it gives its lane back."""
+    """Nobody waits for its end: whoever settles it gives its call slot back."""
     turn = 0
     """Its caller may go on to others before it is chosen: they come in the order of these numbers."""
     unconfirmed: "PendingCall | None" = None
-    """It was answered early. This copy of it has its lane until the log has answered, too."""
+    """It was answered early. This copy of it has its call slot until the log has answered, too."""
     is_copy = False
     due = 0.0
     """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
     withdrawn = False
     """Its caller waits for the verdict only."""
     finished = False
-    """Its caller has the answer, and the lane is free."""
+    """Its caller has the answer, and the call slot is free."""
     parked_at: float | None = None
     settled = False
     """Set last: one of the four below says how."""
@@ -194,7 +194,7 @@ class PendingCall:
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         others: tuple[Target, ...] = (),
         *,
         tell: bool = False,
@@ -203,7 +203,7 @@ class PendingCall:
         self.target = target
         self.operation = operation
         self.arguments = arguments
-        self.manner = manner
+        self.policy = policy
         self.others = others
         self.tell = tell
         self.wake = wake
@@ -213,7 +213,7 @@ class PendingCall:
         status = reply.status
         if status != _ERROR:
             self.target.known = True
-        elif self.withdrawn and self.manner is CALL_GUARDED and reply.value == WITHDRAWN:  # while a host had it
+        elif self.withdrawn and self.policy is CALL_GUARDED and reply.value == WITHDRAWN:  # while a host had it
             self.status, self.value, self.settled = Status.OK, False, True
             return
         if status != _PARKED:
@@ -224,9 +224,9 @@ class PendingCall:
             self.parked_at = now
 
     def copy(self) -> "PendingCall":
-        """The same call on the same lane, for which nobody waits."""
-        copy = PendingCall(self.target, self.operation, self.arguments, self.manner, self.others)
-        copy.session, copy.lane, copy.number = self.session, self.lane, self.number
+        """The same call on the same call slot, for which nobody waits."""
+        copy = PendingCall(self.target, self.operation, self.arguments, self.policy, self.others)
+        copy.session, copy.call_slot, copy.number = self.session, self.call_slot, self.number
         copy.frame, copy.turn = self.frame, self.turn
         copy.sent = copy.unwaited = copy.is_copy = True
         return copy
@@ -235,10 +235,10 @@ class PendingCall:
         """Whether `reply` says that the undo of this call is done, and is not the grant, which was on its way."""
         if reply.number != self.number or reply.status == Status.PARKED:
             return False
-        return not (self.manner.hands_out and reply.status == Status.OK and reply.value is not False)
+        return not (self.policy.hands_out and reply.status == Status.OK and reply.value is not False)
 
 
-class Lane:
+class CallSlot:
     """One call slot."""
 
     __slots__ = ("acknowledging", "call", "index", "number", "unacknowledged", "undo")
@@ -247,13 +247,13 @@ class Lane:
         self.index = index
         self.number = 0
         self.call: PendingCall | None = None
-        """The last call here; in a free lane it is finished, or None."""
+        """The last call here; in a free call slot it is finished, or None."""
         self.undo: PendingCall | None = None
-        """A call whose undo may not have been applied yet. Until then the lane is not lent out."""
+        """A call whose undo may not have been applied yet. Until then the call slot is not lent out."""
         self.unacknowledged = 0
         """The number of the last answer, if it carried an item; 0: none."""
         self.acknowledging = False
-        """It stands in the list of lanes to look at with the next keepalive."""
+        """It stands in the list of call slots to look at with the next keepalive."""
 
     @property
     def pending(self) -> PendingCall | None:

@@ -2,18 +2,20 @@
 """One session with the group, without I/O: it numbers calls, keeps them until they are answered, sends them again after
 a reconnect, and knows by the clock it is handed when its lease is in danger (JEOPARDY) and when it is over (LOST).
 
-A call travels on a *lane*, borrowed for it alone; (session, lane, number) names it for ever, so it may be sent again.
-One that the leader has answered early keeps its lane, and is sent again in its turn, until the log has answered too.
+A call travels on a *call slot*, borrowed for it alone; (session, call slot, number) names it for ever, so it may be
+sent again. One that the leader has answered early keeps its call slot, and is sent again in its turn, until the log has
+answered too.
 
 Many threads use one session and share no lock, because a call may be made inside any other call of the same thread (a
 signal handler, `__del__`), where a lock of ours would be held for ever. So the methods are of two sorts:
 
-- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds` and its kin): they touch their own lane, and C-atomic
-  containers.
+- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds` and its kin): they touch their own call slot, and
+  C-atomic containers.
 - *one thread* (all others): they belong to whoever serves the connection, one at a time.
 
-What both sorts touch is ordered so that no interleaving hurts: a call is published in its lane *before* the way out is
-looked up, and the way out is opened *before* the lanes are read for sending again. So a call is sent, perhaps twice.
+What both sorts touch is ordered so that no interleaving hurts: a call is published in its call slot *before* the way
+out is looked up, and the way out is opened *before* the call slots are read for sending again. So a call is sent,
+perhaps twice.
 """
 
 from __future__ import annotations
@@ -23,14 +25,14 @@ from collections import deque
 from typing import Final
 
 from dthreading.errors import from_wire
-from dthreading.session import words
-from dthreading.session.calls import Lane, PendingCall, Target, turns
+from dthreading.session import message_checks
+from dthreading.session.call_slots import CallSlots
+from dthreading.session.calls import CallSlot, PendingCall, Target, turns
 from dthreading.session.endings import TAKES
-from dthreading.session.lanes import Lanes
 from dthreading.session.lease import Lease, State
-from dthreading.session.opening import Opening
+from dthreading.session.message_checks import CALL_TAG, arrival, attach, check_opened, check_reply, is_sound, word
+from dthreading.session.session_start import Opening
 from dthreading.session.unanswered import Unanswered
-from dthreading.session.words import CALL_TAG, arrival, attach, check_opened, check_reply, is_sound, word
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
@@ -76,9 +78,11 @@ class ClientSession:
         """Its process is ending, and would say nothing again: no early answer counts any more."""
         self.handles: dict[Target, int] = {}
         self.news = news if news is not None else []
-        self._lanes = Lanes()
-        self.in_flight, self.lent = self._lanes.in_flight, self._lanes.lent
-        self.opening: Opening = Opening(ttl_ms, namespace, label, former.opening if former else None, self._lanes.taken)
+        self._call_slots = CallSlots()
+        self.in_flight, self.lent = self._call_slots.in_flight, self._call_slots.lent
+        self.opening: Opening = Opening(
+            ttl_ms, namespace, label, former.opening if former else None, self._call_slots.taken
+        )
         self._lease = Lease(ttl_ms / 1000, 0.0)
         self._doubt_s = doubt_s
         self._doubted: deque[wire.Reply] = deque()
@@ -108,22 +112,22 @@ class ClientSession:
             if any(other not in self.handles for other in call.others):
                 return False
             arguments = tuple([self.handles[value] if type(value) is Target else value for value in arguments])
-        early = call.manner.early and not call.unwaited
+        early = call.policy.early and not call.unwaited
         if (early or call.unwaited) and not call.turn:
             call.turn = next(turns)
-        lane = self._lanes.borrow()
-        number = lane.number + 1
+        call_slot = self._call_slots.borrow()
+        number = call_slot.number + 1
         try:
-            fields = (CALL_TAG, self.id, lane.index, number, handle, call.operation, arguments, call.tell or early)
+            fields = (CALL_TAG, self.id, call_slot.index, number, handle, call.operation, arguments, call.tell or early)
             call.frame = word(fields, sure=True)
-        except BaseException:  # Ctrl-C, too: nobody else knows of this lane yet
-            self._lanes.free.append(lane)
+        except BaseException:  # Ctrl-C, too: nobody else knows of this call slot yet
+            self._call_slots.free.append(call_slot)
             raise
         call.session = self
-        call.number = lane.number = number
+        call.number = call_slot.number = number
         if call.unwaited:
-            self._lanes.unwaited[call] = True
-        call.lane, lane.call = lane, call
+            self._call_slots.unwaited[call] = True
+        call.call_slot, call_slot.call = call_slot, call
         # Published: now the serving thread may send it again, or lose it. If it could not, nobody has sent it or will.
         if self.over and not call.sent:
             return False
@@ -137,9 +141,9 @@ class ClientSession:
 
     def answered(self, call: PendingCall, reply: wire.Reply, now: float) -> bool:
         """The call's own thread has read this: takes it, as `step` does. False: it is for `step`."""
-        lane = call.lane
-        if lane is None or reply.number != call.number or reply.lane != lane.index or call.settled:
-            unwaited = self._lanes.left_call(reply.lane)
+        call_slot = call.call_slot
+        if call_slot is None or reply.number != call.number or reply.call_slot != call_slot.index or call.settled:
+            unwaited = self._call_slots.left_call(reply.call_slot)
             # An error is for `step`, too, which tells of it.
             if unwaited is None or unwaited is call or reply.status or not self.answered(unwaited, reply, now):
                 return False
@@ -153,43 +157,45 @@ class ClientSession:
         return True
 
     def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
-        if reply.status != _PARKED or reply.value is None or not call.manner.early or call.unwaited or self.is_leaving:
+        if reply.status != _PARKED or reply.value is None or not call.policy.early or call.unwaited or self.is_leaving:
             call.heard(reply, now)
             return
         copy = call.copy()
         if not call.settled and call.unconfirmed is None:  # else the serving thread has heard it meanwhile
-            self._lanes.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
-            call.heard(wire.Reply(reply.lane, reply.number, _OK, reply.value[0]), now)
+            self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
+            call.heard(wire.Reply(reply.call_slot, reply.number, _OK, reply.value[0]), now)
 
     def finish(self, call: PendingCall) -> None:
-        """The caller has read the answer. The lane is free for the next call, and that is the last thing done here."""
+        """The caller has read the answer. The call slot is free for the next call, and that is the last thing done
+        here.
+        """
         if call.unconfirmed is not None:
             return
-        lane = call.lane
-        assert lane is not None
-        if (call.manner.carries_item or lane.unacknowledged) and not call.lost:
-            self._unanswered.carried(lane, call.number if call.manner.carries_item else 0)
+        call_slot = call.call_slot
+        assert call_slot is not None
+        if (call.policy.carries_item or call_slot.unacknowledged) and not call.lost:
+            self._unanswered.carried(call_slot, call.number if call.policy.carries_item else 0)
         call.value = None
-        free = self._lanes.free
+        free = self._call_slots.free
         # No Ctrl-C can come between these two: signals are looked at after a call and at the beginning of a function.
         call.finished = True
-        free.append(lane)
+        free.append(call_slot)
 
     def received(self, call: PendingCall) -> bool:
         """The caller leaves with this item: nobody else is to be given it. Returns whether more answers are to come."""
-        if (ready := self._ready) is not None and call.lane is not None:
-            ready.append(arrival(self.id, call.lane.index, call.number))
-        return self._lanes.repeated or self._lease.unanswered or self._lanes.is_waiting()
+        if (ready := self._ready) is not None and call.call_slot is not None:
+            ready.append(arrival(self.id, call.call_slot.index, call.number))
+        return self._call_slots.repeated or self._lease.unanswered or self._call_slots.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:
         """Takes `finish` back, for a caller that was interrupted before it could return the answer, and abandons it."""
-        if call.finished and call.lane is not None and self._lanes.take_back(call.lane):
+        if call.finished and call.call_slot is not None and self._call_slots.take_back(call.call_slot):
             call.finished = False
 
     @property
     def unconfirmed(self) -> list[PendingCall]:
         """Calls that were answered early, and are not known to be in the log."""
-        return [call for call in list(self._lanes.unwaited) if call.is_copy]
+        return [call for call in list(self._call_slots.unwaited) if call.is_copy]
 
     def holds(self, now: float) -> bool:
         """Whether what this session was granted is still its own, by our own clock. False is final."""
@@ -231,9 +237,9 @@ class ClientSession:
         if call.settled or call.withdrawn:
             return
         call.withdrawn = True
-        lane = call.lane
-        if lane is not None and call.sent:
-            self._say(wire.Withdraw(self.id, lane.index, call.number, False))
+        call_slot = call.call_slot
+        if call_slot is not None and call.sent:
+            self._say(wire.Withdraw(self.id, call_slot.index, call.number, False))
             return
         self.abandon(call)
         call.status, call.value = (wire.Status.ERROR, (code, "", ())) if code else (wire.Status.OK, False)
@@ -241,26 +247,26 @@ class ClientSession:
 
     def abandon(self, call: PendingCall) -> None:
         """The caller has gone: what the call took or takes is given back. Until the group says that this is done, its
-        lane is lent to nobody: a new call there would acknowledge a grant.
+        call_slot is lent to nobody: a new call there would acknowledge a grant.
         """
         call.abandoned = True
         if call.unconfirmed is not None:
             call.settled = True  # it happens all the same
             return
         # Once: a caller that an interrupt strikes while it goes abandons its call again.
-        lane, call.lane = call.lane, None
-        if lane is None:
+        call_slot, call.call_slot = call.call_slot, None
+        if call_slot is None:
             if call in self._waiting:
                 self._waiting.remove(call)
-        elif lane.call is call and not call.finished:
-            self._undo(lane, call)
+        elif call_slot.call is call and not call.finished:
+            self._undo(call_slot, call)
         elif not call.finished:
-            self._lanes.free.append(lane)  # interrupted before it was published
+            self._call_slots.free.append(call_slot)  # interrupted before it was published
 
     def waiting(self, index: int, number: int) -> PendingCall | None:
-        """The call with that number on that lane, if its caller still waits for it."""
-        lane = self._lanes.get(index)
-        call = None if lane is None else lane.pending
+        """The call with that number on that call slot, if its caller still waits for it."""
+        call_slot = self._call_slots.get(index)
+        call = None if call_slot is None else call_slot.pending
         return call if call is not None and call.number == number and not call.abandoned else None
 
     def fail(self, call: PendingCall, error: Exception) -> None:
@@ -294,18 +300,18 @@ class ClientSession:
         self._unproved[target] = handle
         self.handles[target] = handle  # only now may others use it: their calls must come after the attachment
 
-    def _undo(self, lane: Lane, call: PendingCall) -> None:
-        lane.unacknowledged = 0
-        lane.undo = call
-        lane.call = None
-        self._say(wire.Withdraw(self.id, lane.index, call.number, True))
+    def _undo(self, call_slot: CallSlot, call: PendingCall) -> None:
+        call_slot.unacknowledged = 0
+        call_slot.undo = call
+        call_slot.call = None
+        self._say(wire.Withdraw(self.id, call_slot.index, call.number, True))
 
     def _settle(self, call: PendingCall, *, lost: bool = False) -> None:
         call.lost = lost
         call.settled = True
         if not call.unwaited:
             self.news.append(call)
-        elif self._lanes.unwaited.pop(call, False):
+        elif self._call_slots.unwaited.pop(call, False):
             if call.status == wire.Status.ERROR:
                 call.error = from_wire(*call.value)
                 self.news.append(call)
@@ -400,25 +406,28 @@ class ClientSession:
     @property
     def pending(self) -> list[PendingCall]:
         """The calls that wait for an answer, in turn."""
-        calls = [*self._waiting, *(call for lane in self._lanes.all() if (call := lane.pending) is not None)]
+        calls = [
+            *self._waiting,
+            *(call for call_slot in self._call_slots.all() if (call := call_slot.pending) is not None),
+        ]
         return sorted(calls, key=lambda call: call.turn)
 
     def _take_up(self, now: float) -> None:
         """The group knows us on this connection: all that may have been lost with the former one is said again."""
         if (outbox := self._outbox) is None:
             return
-        self._lanes.repeated = self._lanes.is_waiting()
+        self._call_slots.repeated = self._call_slots.is_waiting()
         for target, handle in self._unproved.items():
             outbox.append(attach(self.id, handle, target))
         # Before anybody else finds the way out: who said that goes on already, and may say what builds on it.
-        left = dict.fromkeys(self._lanes.left())
-        for lane in left:
-            outbox.extend(words.again(self.id, lane))
-        # Opened before the lanes are read: a call published after that finds the way out by itself.
+        left = dict.fromkeys(self._call_slots.left())
+        for call_slot in left:
+            outbox.extend(message_checks.again(self.id, call_slot))
+        # Opened before the call slots are read: a call published after that finds the way out by itself.
         self._ready = outbox
-        for lane in self._lanes.all():
-            if lane not in left:
-                outbox.extend(words.again(self.id, lane))
+        for call_slot in self._call_slots.all():
+            if call_slot not in left:
+                outbox.extend(message_checks.again(self.id, call_slot))
         outbox.extend(self._unanswered.again(self._lease.beat))
         self._keepalive(now)
         waiting, self._waiting = self._waiting, deque()
@@ -428,17 +437,17 @@ class ClientSession:
         self.is_flowing = True
 
     def _replied(self, reply: wire.Reply, now: float) -> None:
-        lane = self._lanes.get(reply.lane)
-        if lane is None or self._lanes.is_undoing(lane, reply):
+        call_slot = self._call_slots.get(reply.call_slot)
+        if call_slot is None or self._call_slots.is_undoing(call_slot, reply):
             return
-        call = lane.pending
+        call = call_slot.pending
         if call is None or call.number != reply.number:
             return
         check_reply(reply)
-        if self._unproved and not words.is_forbidden(reply):
+        if self._unproved and not message_checks.is_forbidden(reply):
             for target in (call.target, *call.others):
                 self._unproved.pop(target, None)
-            if self.handles.get(call.target) == words.unattached(reply):
+            if self.handles.get(call.target) == message_checks.unattached(reply):
                 del self.handles[call.target]  # there may be room when it is called again
         heard_before = call.parked_at is not None
         self._hear(call, reply, now)
@@ -461,7 +470,7 @@ class ClientSession:
         self._end(state, why)
 
     def _end(self, state: State, why: str) -> None:
-        self.cut_short = any(call.manner.on_lost != TAKES and (call.sent or call.within) for call in self.pending)
+        self.cut_short = any(call.policy.on_lost != TAKES and (call.sent or call.within) for call in self.pending)
         self.over = True
         self.state = state
         self.why_over = why

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What becomes of an operation when its session ends: the table, which everything else reads. The only home of that
-promise, together with which row each `Manner` stands in.
+"""What becomes of an operation when its session ends: the table, which everything else reads. The only place of that
+promise, together with which row each `CallPolicy` stands in.
 
 `before`: its session had ended before it left this process, or what it builds on (the outer hold of an RLock, the turn
 to run a barrier's action) was given in one that had. `during`: it may have been on its way. What ends after the answer

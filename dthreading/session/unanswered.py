@@ -3,43 +3,43 @@
 
 Such a word has arrived when a keepalive that was sent after it, on the same connection, is acknowledged. Arrived is not
 chosen: a replica that dies just then may take the word with it. That costs nobody what was promised: an attachment then
-lasts as long as its session, and an item counts as on its way until its lane is used again, so it would come once more
-if this client died before that.
+lasts as long as its session, and an item counts as on its way until its call slot is used again, so it would come once
+more if this client died before that.
 """
 
 from __future__ import annotations
 
 from collections import deque
 
-from dthreading.session.calls import Lane
+from dthreading.session.calls import CallSlot
 
 __all__ = ["Unanswered"]
 
 
 class Unanswered:
-    """Kept words, and lanes whose last answer carried an item."""
+    """Kept words, and call slots whose last answer carried an item."""
 
     def __init__(self) -> None:
         self._words: deque[tuple[int, bytes]] = deque()
         """Each with the number of the last keepalive before it."""
-        self._carried: deque[Lane] = deque()
+        self._carried: deque[CallSlot] = deque()
 
-    def carried(self, lane: Lane, number: int) -> None:
-        """The caller has the item that came with this answer; 0: none came. Any thread, while it owns the lane."""
-        lane.unacknowledged = number
-        if number and not lane.acknowledging:
-            lane.acknowledging = True
-            self._carried.append(lane)
+    def carried(self, call_slot: CallSlot, number: int) -> None:
+        """The caller has the item that came with this answer; 0: none came. Any thread, while it owns the call slot."""
+        call_slot.unacknowledged = number
+        if number and not call_slot.acknowledging:
+            call_slot.acknowledging = True
+            self._carried.append(call_slot)
 
     def acknowledgements(self) -> tuple[tuple[int, int], ...]:
-        """(lane, number) of the items to acknowledge; a lane that was used again has said so by itself."""
+        """(call slot, number) of the items to acknowledge; a call slot that was used again has said so by itself."""
         answers: list[tuple[int, int]] = []
         for _ in range(len(self._carried)):
-            lane = self._carried.popleft()
-            lane.acknowledging = False
-            number = lane.unacknowledged
-            if number and number == lane.number:
-                answers.append((lane.index, number))
+            call_slot = self._carried.popleft()
+            call_slot.acknowledging = False
+            number = call_slot.unacknowledged
+            if number and number == call_slot.number:
+                answers.append((call_slot.index, number))
         return tuple(answers)
 
     def keep(self, word: bytes, beat: int) -> None:

@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""For tests, yours and ours. `local` is a group inside the process: no sockets, no disk, nothing to start. `groups` has
-real replicas, which a `nemesis` harms, and `machines` has machines for them and for a test's programs. `history`
-records what threads and processes asked of locks and queues, and judges whether what they were told could have been. A
-`resource` knows whether a lost lock did harm, and `plugin` brings all of it to pytest.
-"""
+"""Tools for users' tests and ours: groups, machines, faults, and a checker of histories."""
 
 __all__ = ["NotHere"]
 

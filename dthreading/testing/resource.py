@@ -26,11 +26,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.connection.threads import thread_token
+from dthreading.connection.thread_ids import thread_token
 from dthreading.primitives.holds import Holds
-from dthreading.primitives.records import outliving
+from dthreading.primitives.process_records import outliving
 from dthreading.testing.history.recorded import from_plain, to_plain
-from dthreading.testing.local import speaking
+from dthreading.testing.local import current_client
 from dthreading.testing.story import Event
 
 __all__ = ["Outdated", "Resource", "in_use"]
@@ -182,7 +182,7 @@ class Resource:
 
     def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
         line = f"{self._me}.{next(self._numbers)}"
-        who = who or f"{threading.current_thread().name} of {speaking.known_as()}"
+        who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
         said = [line, who, fence, written, fence or _fence_held(), time.monotonic()]
         os.write(self._file, json.dumps(said).encode() + b"\n")
         self._catch_up()

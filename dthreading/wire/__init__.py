@@ -1,4 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The words both sides know: messages, their encoding, framing, the handshake, and the limits. Imports only
-dthreading.errors.
-"""
+"""What clients and replicas both know: messages, framing, the handshake, limits, and items as bytes."""

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError, from_wire
 from dthreading.wire.identity import Identity
 from dthreading.wire.keys import Key, Keys
-from dthreading.wire.loading import loading
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import (
     PROTOCOL_MAGIC,
     PROTOCOL_VERSION,

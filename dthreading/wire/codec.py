@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Messages <-> frame bodies. The only home of msgpack on the wire.
+"""Messages <-> frame bodies. The only place of msgpack on the wire.
 
 A `Codec` is made from a table of tags and named-tuple classes; what a frame of each class may hold is in schema.py.
 Whatever is wrong with a body, `decode` raises `ProtocolError` and nothing else: msgpack itself raises half a dozen
@@ -18,9 +18,9 @@ from msgpack import ExtType, Packer, unpackb
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import messages
+from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
 from dthreading.wire.limits import ELEMENTS_MAX, ELEMENTS_PER_FRAME_MAX, INT_BYTES_MAX
 from dthreading.wire.schema import compiled
-from dthreading.wire.survey import SHORT_BYTES, is_suspect, survey
 
 __all__ = [
     "Codec",

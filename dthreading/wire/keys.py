@@ -16,9 +16,9 @@ from io import open
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.loading import loading
-from dthreading.wire.making import give, home_folder, make_folders
+from dthreading.wire.lazy_import import loading
 from dthreading.wire.platforms import IS_POSIX
+from dthreading.wire.private_files import give, home_folder, make_folders
 from dthreading.wire.text import text_of
 
 if TYPE_CHECKING:

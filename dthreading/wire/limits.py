@@ -51,8 +51,9 @@ PART_BYTES: Final = 512 * 1024
 """One such part. The calls of others wait for one part, and not for the whole item."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
-"""Concurrent calls of one session, so concurrent blocked threads of one process. A lane costs about 200 bytes on each
-replica."""
+"""Concurrent calls of one session, so concurrent blocked threads of one process. A call slot costs about 200 bytes on
+each replica.
+"""
 
 SESSIONS_MAX: Final = 100_000
 """Live sessions of one group. A session costs about 1 KB on a replica, 3.5 KB where its client is connected."""

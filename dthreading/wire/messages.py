@@ -167,15 +167,15 @@ class Detach(NamedTuple):
 
 
 class Call(NamedTuple):
-    """One operation on one object. (session, lane, number) names it for ever; numbers of a lane grow, and may have
-    gaps.
+    """One operation on one object. (session, call slot, number) names it for ever; numbers of a call slot grow, and may
+    have gaps.
 
     `tell` asks for a PARKED reply when the call has to wait (a timed call starts its timer then), and when a release
     can be answered early.
     """
 
     session: int
-    lane: int
+    call_slot: int
     number: int
     handle: int
     operation: str
@@ -191,20 +191,21 @@ class Withdraw(NamedTuple):
     """
 
     session: int
-    lane: int
+    call_slot: int
     number: int
     undo: bool
 
 
 WITHDRAWN: Final = ("runtime", "withdrawn by its caller: it has not happened, or was undone", ())
-"""The answer that stands on a lane whose call was withdrawn and not answered by its object. Nobody waits for it but the
-client's own bookkeeping, and a caller that asked for the verdict of a call that no replica had seen."""
+"""The answer that stands on a call slot whose call was withdrawn and not answered by its object. Nobody waits for it
+but the client's own bookkeeping, and a caller that asked for the verdict of a call that no replica had seen.
+"""
 
 
 class Acknowledge(NamedTuple):
-    """These answers, pairs of (lane, number), have reached the client; items they carried are its own now.
+    """These answers, pairs of (call slot, number), have reached the client; items they carried are its own now.
 
-    Reusing a lane acknowledges its former answer by itself, so this is for clients that end, or go quiet, after a
+    Reusing a call slot acknowledges its former answer by itself, so this is for clients that end, or go quiet, after a
     get(). A replica puts it into the log in words of its own, and only where no such call came.
     """
 
@@ -241,7 +242,7 @@ class Wait(NamedTuple):
     """A thread or task cannot go on before this call, which has no timeout, is answered."""
 
     thread: int
-    lane: int
+    call_slot: int
     number: int
     may_signal: bool
     """It waits outside of `with`: if for what it has itself, then perhaps for another thread to give that back."""
@@ -292,7 +293,7 @@ class Ended(NamedTuple):
 class Reply(NamedTuple):
     """The answer to a call, or the word that it is parked."""
 
-    lane: int
+    call_slot: int
     number: int
     status: int
     value: Any
@@ -324,7 +325,7 @@ class Probe(NamedTuple):
 
 
 class Deadlocked(NamedTuple):
-    """These calls, pairs of (lane, number), are in a deadlock; `raising` has the one that is to end it, if any."""
+    """These calls, pairs of (call slot, number), are in a deadlock; `raising` has the one that is to end it, if any."""
 
     session: int
     calls: tuple[tuple[int, int], ...]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a message class to the function that checks an unpacked frame and makes the message of it: the only home of the
+"""From a message class to the function that checks an unpacked frame and makes the message of it: the only place of the
 rules what a field may hold.
 
 A check that walks through a table of types costs ten times what unpacking the frame costs, and each message is checked

@@ -15,9 +15,9 @@ import msgpack
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import pickles
+from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
-from dthreading.wire.survey import SHORT_BYTES, is_suspect, survey
 
 __all__ = ["Priority", "Serializer", "decode_item", "encode_item", "priority_of"]
 

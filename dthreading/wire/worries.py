@@ -13,7 +13,7 @@ from enum import StrEnum, auto
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.deadlocks import in_words
-from dthreading.wire.groups import descends
+from dthreading.wire.group_ids import descends
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from replicas.classes import former
-from replicas.classes.images import Image, Refusal
-from replicas.classes.instance import Instance, Spoilt
-from replicas.classes.library import Clock
-from replicas.classes.loading import Loaded
-from replicas.classes.messages import MAKING, Change, Done, Failed, Key, Step, Stored, Word, pack
+from replicas.classes import legacy_objects
+from replicas.classes.checkpoints import Image, Refusal
+from replicas.classes.class_loader import Loaded
+from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Word, pack
+from replicas.classes.instance import Corrupted, Instance
+from replicas.classes.patched_modules import Clock
 
 __all__ = ["Host"]
 
@@ -82,7 +82,7 @@ class Host:
         run = self._busy.pop(next(iter(self._busy)))
         try:
             return self._batch(run)
-        except Spoilt as spoilt:
+        except Corrupted as spoilt:
             self._runs, self._busy = {}, {}
             return Failed(run.number, self._key, *spoilt.args)
 
@@ -140,7 +140,7 @@ class Host:
         begins(MAKING)
         try:
             loaded = self._loaded(stored.program)
-            past = former.replay(stored, self._upgraded, lambda: begins(MAKING))
+            past = legacy_objects.replay(stored, self._upgraded, lambda: begins(MAKING))
             image = self._upgraded(loaded, stored.version, past.stored)
         except Refusal as refusal:
             run.refusal = Step.REFUSED, (refusal.args[0], f"{stored.name!r}: {refusal.args[1]}", *refusal.args[2:])
@@ -149,7 +149,7 @@ class Host:
             run.refusal = Step.ANSWERED, failure.args
             return False
         except MemoryError:
-            raise Spoilt("limit", "has run out of memory") from None
+            raise Corrupted("limit", "has run out of memory") from None
         if past.stored is not stored:
             image.unlogged()
         instance = run.instance = Instance(image, self._clock, begins)
@@ -193,7 +193,7 @@ class Host:
             if stored.image:
                 image.load(stored.image, stored.tables)
             else:
-                image.me = former.restored(stored.rows, loaded)
+                image.me = legacy_objects.restored(stored.rows, loaded)
             if old < version and hasattr(loaded.cls, "upgrade"):
                 doing = f"its state is of version {old}, and upgrade() raised"
                 image.me.upgrade(old)

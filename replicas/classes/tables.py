@@ -16,7 +16,7 @@ from collections.abc import Callable, ItemsView, Iterator, ValuesView
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.classes.anatomy import ATOMS, is_immutable
+from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
 
 __all__ = ["TABLES", "Book", "Table"]
 

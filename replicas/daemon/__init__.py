@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shell around one replica: the only clock, chance, sockets and disk on this side, and the process they live in."""
+"""The I/O around one replica: its process, event loop, clock, sockets and disk."""

@@ -19,7 +19,7 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.sockets import nameable
+from dthreading.wire.unix_sockets import nameable
 from replicas.daemon.sockets.streams import Server, Stream
 
 if TYPE_CHECKING:

@@ -23,11 +23,11 @@ from dthreading.wire.text import rows_of
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
-from replicas.daemon.settings.locating import joining_anew
+from replicas.daemon.settings.placement import joining_anew
 from replicas.installing import service
 from replicas.installing.service import CONFIG, DATA, SECRET, UNIT, Service
 from replicas.installing.steps import Step, StepFailed, perform, this_host
-from replicas.storage.identity import IDENTITY_NAME
+from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["run"]
 

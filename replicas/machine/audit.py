@@ -15,7 +15,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.codec import pack_state
-from replicas.machine.commands import Audit
+from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot import image_of_head, image_of_object, image_of_session, weight
 from replicas.objects.base import Replicated

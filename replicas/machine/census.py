@@ -19,7 +19,7 @@ from replicas.objects.registry import GONE
 if TYPE_CHECKING:
     from replicas.machine.state import State
     from replicas.objects.base import Replicated
-    from replicas.objects.waiting import Waiter, WaitQueue
+    from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["SLICE", "Census", "Line"]
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from dthreading.wire.messages import Rejected, ToClient
-from replicas.machine.commands import Audit, Forced, Ran
+from replicas.machine.log_commands import Audit, Forced, Ran
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 

@@ -3,14 +3,14 @@
 
 Ids are given here and nowhere else: each is one above the highest that the log has ever seen, so none is used twice,
 whatever became of its owner. Who votes is a configuration entry's business alone; a newcomer only has an id, an
-address, and the wish to vote one day.
+address, and the request to vote one day.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from replicas.machine.commands import Admit
+from replicas.machine.log_commands import Admit
 from replicas.paxos.values import Configuration, Member
 
 __all__ = ["NEWCOMERS_MAX", "Newcomer", "Roster"]
@@ -64,26 +64,26 @@ class Roster:
         self.top = max((self.top, *members))
         self.changes += 1
 
-    def admit(self, wish: Admit) -> None:
-        """Gives an id to a replica that has none; for one that is known, takes its wish to heart."""
+    def admit(self, request: Admit) -> None:
+        """Gives an id to a replica that has none; for one that is known, notes what it asks for."""
         self.changes += 1
-        known = self.find(wish.incarnation)
+        known = self.find(request.incarnation)
         if known in self.members:
-            if wish.asked and not wish.replaces:
+            if request.asked and not request.replaces:
                 # Else it came in by itself just before: the member whose place was meant for it is to go yet.
                 self.unasked.pop(known, None)
             return
         if known:
             newcomer = self.newcomers[known]
-            replaces, asked = wish.replaces or newcomer.replaces, wish.asked or newcomer.asked
+            replaces, asked = request.replaces or newcomer.replaces, request.asked or newcomer.asked
             self.newcomers[known] = newcomer._replace(replaces=replaces, asked=asked)
             return
-        for other in [other for other in self.newcomers.values() if other.address == wish.address]:
+        for other in [other for other in self.newcomers.values() if other.address == request.address]:
             # Its directory was made anew since: whoever it was, it does not come back.
             self.dismiss(other.id)
         if len(self.newcomers) < NEWCOMERS_MAX:
             self.top += 1
-            self.newcomers[self.top] = Newcomer(self.top, *wish)
+            self.newcomers[self.top] = Newcomer(self.top, *request)
 
     def dismiss(self, replica: int) -> None:
         """A newcomer will not become a member; its id is used up."""

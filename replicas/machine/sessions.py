@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sessions and their lanes as replicated values: who is there, which call each lane has seen last, and its one answer.
+"""Sessions and their call slots as replicated values: who is there, which call each call slot has seen last, and its
+one answer.
 
-At most once, from these fields alone: (session, lane, number) names a call for ever and a lane's numbers grow. So a
-number above the lane's last is new, the last itself is a copy (answered again, or told that it is parked), and a lower
-one is a copy of something whose caller has moved on. Nothing here decides; the machine does.
+At most once, from these fields alone: (session, call slot, number) names a call for ever and a call slot's numbers
+grow. So a number above the call slot's last is new, the last itself is a copy (answered again, or told that it is
+parked), and a lower one is a copy of something whose caller has moved on. Nothing here decides; the machine does.
 """
 
 from __future__ import annotations
@@ -12,22 +13,22 @@ from typing import Any
 
 from dthreading.wire.messages import Reply, Status
 from replicas.objects.base import Operation, Refused, Replicated
-from replicas.objects.waiting import Waiter
+from replicas.objects.wait_queue import Waiter
 
-__all__ = ["Lane", "Session", "Sessions", "parked", "refused"]
+__all__ = ["CallSlot", "Session", "Sessions", "parked", "refused"]
 
 
-def refused(lane: int, number: int, refusal: Refused) -> Reply:
+def refused(call_slot: int, number: int, refusal: Refused) -> Reply:
     """The reply by which a call raises."""
-    return Reply(lane, number, int(Status.ERROR), refusal.value)
+    return Reply(call_slot, number, int(Status.ERROR), refusal.value)
 
 
-def parked(lane: int, number: int) -> Reply:
+def parked(call_slot: int, number: int) -> Reply:
     """The reply that says: it waits."""
-    return Reply(lane, number, int(Status.PARKED), None)
+    return Reply(call_slot, number, int(Status.PARKED), None)
 
 
-class Lane:
+class CallSlot:
     """One call slot. At most one of `waiter` and `reply` is set; neither: the answer was acknowledged."""
 
     __slots__ = ("number", "operation", "reply", "subject", "waiter")
@@ -56,7 +57,7 @@ class Lane:
         return self.subject is not None or reply.status != Status.OK or reply.value is None or reply.value is False
 
     def settle(self, reply: Reply, subject: Replicated | None = None, operation: Operation | None = None) -> None:
-        """The call of this lane is answered."""
+        """The call of this call slot is answered."""
         self.waiter = None
         self.reply = reply
         self.subject = subject
@@ -67,8 +68,18 @@ class Session:
     """One client. `id` is the slot of its opening."""
 
     __slots__ = (
-        "epoch", "handle_top", "handles", "id", "label", "lanes", "namespace", "namespaces", "nonce", "stakes",
-        "ttl_ms", "waits",
+        "call_slots",
+        "epoch",
+        "handle_top",
+        "handles",
+        "id",
+        "label",
+        "namespace",
+        "namespaces",
+        "nonce",
+        "stakes",
+        "ttl_ms",
+        "waits",
     )  # fmt: skip
 
     def __init__(self, id: int, nonce: bytes, ttl_ms: int, namespace: str, label: str) -> None:
@@ -79,7 +90,7 @@ class Session:
         self.label = label
         self.epoch = 1
         """Raised by every Open and Resume that is applied: an Expire proposed before it has come too late."""
-        self.lanes: dict[int, Lane] = {}
+        self.call_slots: dict[int, CallSlot] = {}
         self.handles: dict[int, Replicated | Refused] = {}
         """What each handle means, or why it means nothing."""
         self.handle_top = 0
@@ -87,7 +98,7 @@ class Session:
         self.stakes: dict[int, Replicated] = {}
         """By number, the objects that are to hear of the session's end, by when it came to have something there."""
         self.waits: dict[int, Waiter] = {}
-        """By lane, its parked calls in the order they parked."""
+        """By call slot, its parked calls in the order they parked."""
         self.namespaces: dict[str, None] = {}
         """Its own namespace and all others that it has attached to objects of."""
 

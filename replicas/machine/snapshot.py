@@ -19,12 +19,12 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.messages import Reply
-from replicas.machine.sessions import Lane, Session
+from replicas.machine.sessions import CallSlot, Session
 from replicas.machine.state import State
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.registry import GONE, Namespace
-from replicas.objects.waiting import Waiter
+from replicas.objects.wait_queue import Waiter
 
 __all__ = [
     "SnapshotWriter",
@@ -52,7 +52,7 @@ class _Is(IntEnum):
     STATE = 0
     NAMESPACE = 1
     SESSION = 2
-    LANE = 3
+    CALL_SLOT = 3
     WAIT = 4
     HANDLE = 5
     STAKE = 6
@@ -190,14 +190,14 @@ def image_of_session(
             session.handle_top,
         )
     ]  # fmt: skip
-    for number, lane in session.lanes.items():
-        reply = None if lane.reply is None else (lane.reply.status, lane.reply.value)
-        subject = lane.subject.number if lane.subject is not None and is_alive(lane.subject) else 0
-        operation = lane.operation.name if subject and lane.operation is not None else ""
-        records.append((_Is.LANE, number, lane.number, reply, subject, operation))
-    for lane_number, waiter in session.waits.items():
+    for number, call_slot in session.call_slots.items():
+        reply = None if call_slot.reply is None else (call_slot.reply.status, call_slot.reply.value)
+        subject = call_slot.subject.number if call_slot.subject is not None and is_alive(call_slot.subject) else 0
+        operation = call_slot.operation.name if subject and call_slot.operation is not None else ""
+        records.append((_Is.CALL_SLOT, number, call_slot.number, reply, subject, operation))
+    for call_slot_number, waiter in session.waits.items():
         who = (waiter.owner.number, waiter.operation.name)
-        records.append((_Is.WAIT, lane_number, waiter.number, *who, waiter.thread, waiter.payload))
+        records.append((_Is.WAIT, call_slot_number, waiter.number, *who, waiter.thread, waiter.payload))
     for handle in session.handles if handles is None else handles:
         meaning = session.handles.get(handle)
         if isinstance(meaning, Refused):
@@ -218,7 +218,9 @@ def image_of_object(saved: Replicated) -> Iterator[tuple[Any, ...]]:
     fault = None if saved.fault is None else saved.fault.value
     header = (_Is.OBJECT, *who, saved.attached, fault, saved.dump())
     stands = [
-        (_Is.STANDS, index, waiter.session, waiter.lane) for index, queue in enumerate(saved.queues) for waiter in queue
+        (_Is.STANDS, index, waiter.session, waiter.call_slot)
+        for index, queue in enumerate(saved.queues)
+        for waiter in queue
     ]
     return chain((header,), stands, ((_Is.ROW, row) for row in saved.dump_rows()))
 
@@ -303,15 +305,15 @@ class _Loader:
                 namespace.sessions, namespace.epoch = sessions, epoch
             case _Is.SESSION:
                 self._new_session(*fields)
-            case _Is.LANE | _Is.WAIT | _Is.HANDLE | _Is.STAKE | _Is.USES:
+            case _Is.CALL_SLOT | _Is.WAIT | _Is.HANDLE | _Is.STAKE | _Is.USES:
                 assert self._session is not None
                 self._links.append((self._session, record))
             case _Is.OBJECT:
                 self._new_object(*fields)
             case _Is.STANDS:
                 assert self._object is not None
-                index, session, lane = fields
-                self._stands.append((self._object, index, session, lane))
+                index, session, call_slot = fields
+                self._stands.append((self._object, index, session, call_slot))
             case _Is.ROW:
                 assert self._object is not None
                 self._object.load_row(fields[0])
@@ -355,8 +357,8 @@ class _Loader:
             raise ProtocolError("the snapshot is cut short")
         for session, (kind, *fields) in self._links:
             self._link(session, kind, fields)
-        for where, index, session_id, lane in self._stands:
-            where.queues[index].park(self._waiters.pop((session_id, lane)))
+        for where, index, session_id, call_slot in self._stands:
+            where.queues[index].park(self._waiters.pop((session_id, call_slot)))
         assert not self._waiters, "every waiter stands in a queue"
         self._state.registry.find_idle()
         for made in self._objects.values():
@@ -364,15 +366,15 @@ class _Loader:
 
     def _link(self, session: Session, kind: int, fields: list[Any]) -> None:
         match kind, fields:
-            case _Is.LANE, [number, last, reply, subject, operation]:
-                lane = session.lanes[number] = Lane(last)
+            case _Is.CALL_SLOT, [number, last, reply, subject, operation]:
+                call_slot = session.call_slots[number] = CallSlot(last)
                 owner = self._objects.get(subject)
                 if reply is not None:
-                    lane.settle(Reply(number, last, *reply), owner, owner.operations[operation] if owner else None)
+                    call_slot.settle(Reply(number, last, *reply), owner, owner.operations[operation] if owner else None)
             case _Is.WAIT, [number, last, owner_number, operation, thread, payload]:
                 owner = self._objects[owner_number]
                 waiter = Waiter(owner, owner.operations[operation], session.id, number, last, thread, payload)
-                session.lanes[number].waiter = session.waits[number] = waiter
+                session.call_slots[number].waiter = session.waits[number] = waiter
                 self._waiters[session.id, number] = waiter
             case _Is.HANDLE, [handle, number, failure]:
                 refusal = _refusal(failure)

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 from dthreading.wire.messages import Wait, Waits
 from replicas.machine.state import State
 from replicas.objects.base import Blockers
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Graph", "Member", "Node", "blockers_of", "parked"]
 
@@ -49,7 +49,7 @@ class Member(NamedTuple):
 def parked(state: State, session: int, wait: Wait) -> Waiter | None:
     """That call, if it still waits."""
     known = state.sessions.get(session)
-    waiter = None if known is None else known.waits.get(wait.lane)
+    waiter = None if known is None else known.waits.get(wait.call_slot)
     return waiter if waiter is not None and waiter.number == wait.number else None
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicated objects, by the name that an Attach calls them.
+"""The replicated locks, queues and other objects: deterministic, one class for each kind.
 
-`base.py` is the door, `waiting.py` the one wait queue; every other file is one primitive or a part of one. A class
+`base.py` is the door, `wait_queue.py` the one wait queue; every other file is one primitive or a part of one. A class
 says all that the replicas know of its kind, and is listed here alone.
 """
 
@@ -12,18 +12,18 @@ from typing import Final
 from replicas.objects.barrier import Barrier
 from replicas.objects.base import Replicated
 from replicas.objects.condition import Condition
-from replicas.objects.custom import Custom
 from replicas.objects.event import Event
 from replicas.objects.lock import Lock, RLock
 from replicas.objects.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
 from replicas.objects.read_write_lock import ReadWriteLock
 from replicas.objects.semaphore import BoundedSemaphore, Semaphore
+from replicas.objects.user_object import UserObject
 
 __all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]
 
 _CLASSES: Final[tuple[type[Replicated], ...]] = (
     Lock, RLock, ReadWriteLock, Condition, Semaphore, BoundedSemaphore, Event, Barrier,
-    Queue, LifoQueue, PriorityQueue, SimpleQueue, Custom,
+    Queue, LifoQueue, PriorityQueue, SimpleQueue, UserObject,
 )  # fmt: skip
 
 KINDS: Final = {cls.kind: cls for cls in _CLASSES}

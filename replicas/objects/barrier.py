@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from replicas.objects.base import Caller, Host, Refused, Replicated, operation
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Barrier"]
 
@@ -50,7 +50,7 @@ class Barrier(Replicated):
         self.doomed = False
         """A party's session ended while the action ran: the barrier breaks when it is done."""
         self.arrived = WaitQueue(self)
-        self.entrance = WaitQueue(self)
+        self.gatekeeper = WaitQueue(self)
 
     @property
     def parties(self) -> int:
@@ -60,7 +60,7 @@ class Barrier(Replicated):
     @operation(undo=True, takes=True)
     def wait(self, call: Caller, has_action: bool, thread: int = 0) -> Any:
         if self.phase == ACTING:
-            return call.park(self.entrance, (_PARTY, has_action), thread)
+            return call.park(self.gatekeeper, (_PARTY, has_action), thread)
         if self.phase == BROKEN:
             raise Refused("broken")
         parked = call.park(self.arrived, (len(self.arrived), has_action), thread)
@@ -86,7 +86,7 @@ class Barrier(Replicated):
     def abort(self, call: Caller) -> Any:
         """Breaks it for all who wait and all who come, until a reset."""
         if self.phase == ACTING:
-            return call.park(self.entrance, (_ABORT, False))
+            return call.park(self.gatekeeper, (_ABORT, False))
         self._break()
         return None
 
@@ -94,7 +94,7 @@ class Barrier(Replicated):
     def reset(self, call: Caller) -> Any:
         """As new. Whoever waits now hears that it broke."""
         if self.phase == ACTING:
-            return call.park(self.entrance, (_RESET, False))
+            return call.park(self.gatekeeper, (_RESET, False))
         self._break()
         self.phase = FILLING
         return None
@@ -146,7 +146,7 @@ class Barrier(Replicated):
 
     def _let_in(self) -> None:
         """The action has ended: whoever came meanwhile has its turn, until the next action begins."""
-        while self.phase != ACTING and (waiter := self.entrance.unpark()) is not None:
+        while self.phase != ACTING and (waiter := self.gatekeeper.unpark()) is not None:
             kind, has_action = waiter.payload
             if kind == _PARTY and self.phase == FILLING:
                 waiter.amend((len(self.arrived), has_action))
@@ -174,7 +174,7 @@ class Barrier(Replicated):
         return "Barrier.wait" if waiter.operation.name == "meet" else super().title(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
-        if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.entrance):
+        if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.gatekeeper):
             super().withdrawn(waiter)
         elif waiter.queue is self.arrived:
             if self.phase == FILLING:
@@ -193,7 +193,7 @@ class Barrier(Replicated):
         elif self.phase == ACTING:
             self.doomed = True
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         # An index stands. But who was to run the action and has gone will never report it.
         if self.runner == session and answer[1]:
             self._end_action(ok=False)

@@ -56,11 +56,11 @@ from typing import (
 from dthreading.errors import is_code
 from dthreading.wire.messages import Lifetime
 from replicas.objects.usage import NOWHERE, Usage
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 if TYPE_CHECKING:
-    from replicas.objects.catalogue import Catalogue
-    from replicas.objects.limits import Limits
+    from replicas.objects.class_catalogue import Catalogue
+    from replicas.objects.machine_limits import Limits
 
 __all__ = ["PARKED", "Blockers", "Caller", "Host", "Operation", "Refused", "Release", "Replicated", "operation"]
 
@@ -287,18 +287,18 @@ class Release(NamedTuple):
 class Caller:
     """One call while its operation runs. Not to be kept: what waits is the `Waiter` that `park` makes."""
 
-    __slots__ = ("_operation", "_owner", "lane", "number", "session")
+    __slots__ = ("_operation", "_owner", "call_slot", "number", "session")
 
-    def __init__(self, owner: Replicated, operation: Operation, session: int, lane: int, number: int) -> None:
+    def __init__(self, owner: Replicated, operation: Operation, session: int, call_slot: int, number: int) -> None:
         self._owner = owner
         self._operation = operation
         self.session = session
-        self.lane = lane
+        self.call_slot = call_slot
         self.number = number
 
     def park(self, queue: WaitQueue, payload: Any = None, thread: int = 0) -> _Parked:
         """Let the caller wait at the end of `queue`; the operation returns what this returns."""
-        waiter = Waiter(self._owner, self._operation, self.session, self.lane, self.number, thread, payload)
+        waiter = Waiter(self._owner, self._operation, self.session, self.call_slot, self.number, thread, payload)
         queue.park(waiter)
         self._owner.host.parked(waiter)
         return PARKED
@@ -422,10 +422,10 @@ class Replicated:
         (None: it was on its way from one queue to another when the other one's object broke.)
         """
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         """The caller has gone before it could use the `answer` of an operation marked `undo`: take it back."""
 
-    def acknowledged(self, session: int, lane: int) -> None:
+    def acknowledged(self, session: int, call_slot: int) -> None:
         """The answer of an operation marked `undo` or `follow` has reached its caller, whose own it is from here on."""
 
     def session_ended(self, session: int) -> None:

@@ -16,13 +16,14 @@ from typing import Any, Final
 
 from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
 from replicas.objects.lock import Ownable
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Condition"]
 
 TOGETHER_MAX: Final = 65_000
-"""The most sessions and lanes that have not heard of their notifies in one record: an array has at most ELEMENTS_MAX
-elements. More of them are rows."""
+"""The most sessions and call slots that have not heard of their notifies in one record: an array has at most
+ELEMENTS_MAX elements. More of them are rows.
+"""
 
 
 class Condition(Replicated):
@@ -37,7 +38,7 @@ class Condition(Replicated):
         # A waiter's payload is (depth to restore, notified, the lock's number).
         # Invariant: whoever waits, here or in the lock's line, has pinned the lock and this condition.
         self.waiting = WaitQueue(self)
-        # By session, the lanes whose answer says "notified" and may not have arrived. Invariant: none is empty.
+        # By session, the call slots whose answer says "notified" and may not have arrived. Invariant: none is empty.
         self.unheard: dict[int, dict[int, None]] = {}
 
     @operation(follow=True, takes=True)
@@ -123,13 +124,13 @@ class Condition(Replicated):
         if waiter.payload[1]:
             if waiter.session not in self.unheard:
                 self.host.stake(waiter.session, self)
-            self.unheard.setdefault(waiter.session, {})[waiter.lane] = None
+            self.unheard.setdefault(waiter.session, {})[waiter.call_slot] = None
         waiter.answer((waiter.payload[1], fence))
 
-    def acknowledged(self, session: int, lane: int) -> None:
-        lanes = self.unheard.get(session, {})
-        lanes.pop(lane, None)
-        if session in self.unheard and not lanes:
+    def acknowledged(self, session: int, call_slot: int) -> None:
+        call_slots = self.unheard.get(session, {})
+        call_slots.pop(call_slot, None)
+        if session in self.unheard and not call_slots:
             del self.unheard[session]
             self.host.unstake(session, self)
 
@@ -158,7 +159,11 @@ class Condition(Replicated):
         return not self.unheard
 
     def dump(self) -> tuple[Any, ...]:
-        return tuple((session, *lanes) for session, lanes in self.unheard.items()) if self._fits_one_record else ()
+        return (
+            tuple((session, *call_slots) for session, call_slots in self.unheard.items())
+            if self._fits_one_record
+            else ()
+        )
 
     def load(self, state: tuple[Any, ...]) -> None:
         for row in state:
@@ -167,13 +172,17 @@ class Condition(Replicated):
     def dump_rows(self) -> Iterable[Any]:
         if self._fits_one_record:
             return ()
-        unheard = ((session, list(lanes)) for session, lanes in self.unheard.items())
+        unheard = ((session, list(call_slots)) for session, call_slots in self.unheard.items())
         most = TOGETHER_MAX - 1
-        return [(session, *lanes[at : at + most]) for session, lanes in unheard for at in range(0, len(lanes), most)]
+        return [
+            (session, *call_slots[at : at + most])
+            for session, call_slots in unheard
+            for at in range(0, len(call_slots), most)
+        ]
 
     def load_row(self, row: Any) -> None:
-        session, *lanes = row
-        self.unheard.setdefault(session, {}).update(dict.fromkeys(lanes))
+        session, *call_slots = row
+        self.unheard.setdefault(session, {}).update(dict.fromkeys(call_slots))
 
     @property
     def _fits_one_record(self) -> bool:

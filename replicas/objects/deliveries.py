@@ -28,36 +28,40 @@ KEEP: Final = "keep"
 class _Taker:
     """What one session was handed."""
 
-    __slots__ = ("count", "items", "lanes", "threads")
+    __slots__ = ("call_slots", "count", "items", "threads")
 
     def __init__(self) -> None:
-        # Invariants: lanes holds the unacknowledged ones among items. threads orders the tickets of items by thread.
-        # count is 0 unless COUNT.
+        # Invariants: call slots holds the unacknowledged ones among items. threads orders the tickets of items by
+        # thread. count is 0 unless COUNT.
         self.count = 0
         self.items: OrderedDict[int, tuple[int, int, Any]] = OrderedDict()
-        """ticket -> (lane, thread, entry), in the order they were handed out."""
-        self.lanes: dict[int, int] = {}
+        """ticket -> (call_slot, thread, entry), in the order they were handed out."""
+        self.call_slots: dict[int, int] = {}
         self.threads: dict[int, OrderedDict[int, None]] = {}
 
-    def add(self, ticket: int, lane: int, thread: int, entry: Any) -> None:
-        self.items[ticket] = (lane, thread, entry)
+    def add(self, ticket: int, call_slot: int, thread: int, entry: Any) -> None:
+        self.items[ticket] = (call_slot, thread, entry)
         self.threads.setdefault(thread, OrderedDict())[ticket] = None
 
     def remove(self, ticket: int) -> Any:
-        lane, thread, entry = self.items.pop(ticket)
+        call_slot, thread, entry = self.items.pop(ticket)
         of_thread = self.threads[thread]
         del of_thread[ticket]
         if not of_thread:
             del self.threads[thread]
-        if self.lanes.get(lane) == ticket:
-            del self.lanes[lane]
+        if self.call_slots.get(call_slot) == ticket:
+            del self.call_slots[call_slot]
         return entry
 
     def oldest(self) -> list[int]:
         """The ticket of the oldest that the client may have, as a list of at most one. It cannot have a large item that
-        it is still fetching, which is on a lane below 0.
+        it is still fetching, which is on a call slot below 0.
         """
-        tickets = (ticket for ticket, (lane, _, _) in self.items.items() if lane >= 0 or lane not in self.lanes)
+        tickets = (
+            ticket
+            for ticket, (call_slot, _, _) in self.items.items()
+            if call_slot >= 0 or call_slot not in self.call_slots
+        )
         return list(islice(tickets, 1))
 
     @property
@@ -83,27 +87,27 @@ class Deliveries:
     def __contains__(self, session: int) -> bool:
         return session in self.takers
 
-    def handed(self, session: int, lane: int, thread: int, entry: Any) -> None:
-        """`entry` is the answer to a get of this lane."""
+    def handed(self, session: int, call_slot: int, thread: int, entry: Any) -> None:
+        """`entry` is the answer to a get of this call slot."""
         taker = self.takers.get(session)
         if taker is None:
             taker = self.takers[session] = _Taker()
         self.ticket += 1
-        assert lane not in taker.lanes, "a lane's next call acknowledges its answer"
-        taker.add(self.ticket, lane, thread, entry)
-        taker.lanes[lane] = self.ticket
+        assert call_slot not in taker.call_slots, "a call slot's next call acknowledges its answer"
+        taker.add(self.ticket, call_slot, thread, entry)
+        taker.call_slots[call_slot] = self.ticket
 
-    def acknowledged(self, session: int, lane: int) -> None:
-        """The answer of that lane has arrived."""
+    def acknowledged(self, session: int, call_slot: int) -> None:
+        """The answer of that call slot has arrived."""
         taker = self.takers.get(session)
-        if taker is not None and lane in taker.lanes:
-            self._received(taker, taker.lanes[lane])
+        if taker is not None and call_slot in taker.call_slots:
+            self._received(taker, taker.call_slots[call_slot])
             self._tidy(session, taker)
 
     def _received(self, taker: _Taker, ticket: int) -> None:
-        lane = taker.items[ticket][0]
+        call_slot = taker.items[ticket][0]
         if self.mode == KEEP:
-            del taker.lanes[lane]
+            del taker.call_slots[call_slot]
             return
         taker.remove(ticket)
         if self.mode == COUNT:
@@ -139,12 +143,12 @@ class Deliveries:
         self._tidy(session, taker)
         return kept
 
-    def taken_back(self, session: int, lane: int) -> list[Any]:
-        """The caller of that lane has gone before it took its item: the item, as a list of at most one."""
+    def taken_back(self, session: int, call_slot: int) -> list[Any]:
+        """The caller of that call slot has gone before it took its item: the item, as a list of at most one."""
         taker = self.takers.get(session)
-        if taker is None or lane not in taker.lanes:
+        if taker is None or call_slot not in taker.call_slots:
             return []
-        entry = taker.remove(taker.lanes[lane])
+        entry = taker.remove(taker.call_slots[call_slot])
         self._tidy(session, taker)
         return [entry]
 
@@ -162,13 +166,13 @@ class Deliveries:
             del self.takers[session]
 
     def dump_rows(self) -> list[tuple[Any, ...]]:
-        """(session, count) of each taker, followed by (session, ticket, lane, thread, entry, unacknowledged)."""
+        """(session, count) of each taker, followed by (session, ticket, call slot, thread, entry, unacknowledged)."""
         rows: list[tuple[Any, ...]] = []
         for session, taker in self.takers.items():
             rows.append((session, taker.count))
             rows.extend(
-                (session, ticket, lane, thread, entry[ROW], taker.lanes.get(lane) == ticket)
-                for ticket, (lane, thread, entry) in taker.items.items()
+                (session, ticket, call_slot, thread, entry[ROW], taker.call_slots.get(call_slot) == ticket)
+                for ticket, (call_slot, thread, entry) in taker.items.items()
             )
         return rows
 
@@ -179,7 +183,7 @@ class Deliveries:
             self.takers[session] = _Taker()
             self.takers[session].count = count
             return
-        session, ticket, lane, thread, entry, unacknowledged = row
-        self.takers[session].add(ticket, lane, thread, (*entry, 0))
+        session, ticket, call_slot, thread, entry, unacknowledged = row
+        self.takers[session].add(ticket, call_slot, thread, (*entry, 0))
         if unacknowledged:
-            self.takers[session].lanes[lane] = ticket
+            self.takers[session].call_slots[call_slot] = ticket

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from replicas.objects.base import Caller, Host, Refused, Replicated, operation
-from replicas.objects.waiting import WaitQueue
+from replicas.objects.wait_queue import WaitQueue
 
 __all__ = ["Event"]
 

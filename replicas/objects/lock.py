@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Any
 
 from replicas.objects.base import PARKED, Blockers, Caller, Host, Operation, Refused, Release, Replicated, operation
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Lock", "Ownable", "RLock"]
 
@@ -89,7 +89,7 @@ class Ownable(Replicated):
             self.fence = 0
         for waiter in deferred:
             self.host.touch_session(waiter.session)
-            call = Caller(self, waiter.operation, waiter.session, waiter.lane, waiter.number)
+            call = Caller(self, waiter.operation, waiter.session, waiter.call_slot, waiter.number)
             try:
                 answer = waiter.operation.function(self, call, *waiter.payload)
             except Refused as refusal:
@@ -259,7 +259,7 @@ class Lock(Ownable):
     def _granted(self, waiter: Waiter, fence: int) -> Any:
         return fence
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if operation == "keep":
             self._undo_keep(session, answer)
         elif self.owner == session and self.fence == answer:
@@ -329,7 +329,7 @@ class RLock(Ownable):
     def _granted(self, waiter: Waiter, fence: int) -> Any:
         return fence if waiter.operation.name == "acquire_restore" else (fence, self.count)
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if operation == "keep":
             self._undo_keep(session, answer)
         elif operation == "acquire_restore" and self.owner == session and self.fence == answer:

@@ -22,7 +22,7 @@ from replicas.objects.deliveries import COUNT, FORGET, KEEP, Deliveries
 from replicas.objects.parcels import Parcels
 from replicas.objects.stores import Entry, Fifo, Lifo, Sorted, Store
 from replicas.objects.usage import add
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 
@@ -34,8 +34,8 @@ PARCELS_SINCE: Final = 3
 """The machine version that has brought large items."""
 
 
-def _lane_of(voucher: bytes) -> int:
-    """A voucher is handed out on a lane that no client has: that its `get` was answered says nothing of the item."""
+def _call_slot_of(voucher: bytes) -> int:
+    """A voucher is handed out on a call slot that no client has: an answered `get` says nothing of the item."""
     return -1 - int.from_bytes(voucher[-7:])
 
 
@@ -119,7 +119,7 @@ class SimpleQueue(Replicated):
         if len(self.store):
             entry = self.store.pop()
             self.weigh(entry[3], -len(entry[2]))
-            self._hand(call.session, call.lane, thread, entry)
+            self._hand(call.session, call.call_slot, thread, entry)
             self._let_in()
             return entry[2]
         if self.is_shutdown:
@@ -162,7 +162,7 @@ class SimpleQueue(Replicated):
         self.parcels.handed(call.session, voucher)
         if self.deliveries.mode != KEEP:
             self.parcels.drop(voucher)
-        self.acknowledged(call.session, _lane_of(voucher))
+        self.acknowledged(call.session, _call_slot_of(voucher))
 
     @operation(since=PARCELS_SINCE)
     def give_up(self, call: Caller, voucher: bytes) -> None:
@@ -225,18 +225,18 @@ class SimpleQueue(Replicated):
             else:
                 waiter.answer((priority, self.serial) if waiter.operation.undoable else None)
 
-    def _hand(self, session: int, lane: int, thread: int, entry: Entry) -> None:
+    def _hand(self, session: int, call_slot: int, thread: int, entry: Entry) -> None:
         if session not in self.deliveries:
             self.host.stake(session, self)
         if self.parcels.of(entry[2]) is not None:
-            lane = _lane_of(entry[2])
+            call_slot = _call_slot_of(entry[2])
             self._pass(entry[2], session)
-        self.deliveries.handed(session, lane, thread, entry)
+        self.deliveries.handed(session, call_slot, thread, entry)
         if self.deliveries.mode == KEEP:
             self.weigh(entry[3], len(entry[2]))
 
     def _answer_getter(self, waiter: Waiter, entry: Entry) -> None:
-        self._hand(waiter.session, waiter.lane, waiter.thread, entry)
+        self._hand(waiter.session, waiter.call_slot, waiter.thread, entry)
         waiter.answer(entry[2])
 
     def _come_back(self, entries: list[Entry]) -> None:
@@ -290,20 +290,20 @@ class SimpleQueue(Replicated):
         waiter.leave()
         waiter.refuse(Refused(code))
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if operation == "offer":
             self._take_out(*answer)
             return
         if is_voucher(answer) and self.host.limits.machine_version >= PARCELS_SINCE:
-            lane = _lane_of(answer)
-        entries = self.deliveries.taken_back(session, lane)
+            call_slot = _call_slot_of(answer)
+        entries = self.deliveries.taken_back(session, call_slot)
         self._no_longer_kept(entries)
         self._unstake_if_done(session)
         self._come_back(entries)
         self._unstake_if_done(session)  # where it had a large one
 
-    def acknowledged(self, session: int, lane: int) -> None:
-        self.deliveries.acknowledged(session, lane)
+    def acknowledged(self, session: int, call_slot: int) -> None:
+        self.deliveries.acknowledged(session, call_slot)
         self._unstake_if_done(session)
 
     def _unstake_if_done(self, session: int) -> None:

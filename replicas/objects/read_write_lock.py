@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from replicas.objects.base import Blockers, Caller, Host, Refused, Release, Replicated, operation
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["ReadWriteLock"]
 
@@ -107,7 +107,7 @@ class ReadWriteLock(Replicated):
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
         self._let_in()
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         self._end(session, answer)
 
     def session_ended(self, session: int) -> None:

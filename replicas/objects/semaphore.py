@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["BoundedSemaphore", "Semaphore"]
 
@@ -106,7 +106,7 @@ class Semaphore(Replicated):
             return None
         return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if answer is not True:
             return
         try:

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sans-IO glue of consensus and the replicated state: what one replica is to its clients, its peers and its shell."""
+"""One replica without I/O: joins consensus and the state, and serves clients, peers and operators."""

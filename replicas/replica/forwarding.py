@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replicas.replica.hosting import Hosting, Pending
-from replicas.replica.messages import Forward, Missed
+from replicas.replica.client_table import ClientTable, Pending
+from replicas.replica.peer_messages import Forward, Missed
 
 __all__ = ["Forwarding", "Streams"]
 
@@ -27,13 +27,13 @@ FORWARD_BODIES_MAX: Final = 8192
 
 
 class Forwarding:
-    """The follower's end. All that it holds is pending in `hosting`, so forgetting it here loses nothing.
+    """The follower's end. All that it holds is pending in `client_table`, so forgetting it here loses nothing.
 
     Its streams are numbered on from `life`, which is above all that were begun in the lives before: what a leader still
     knows of one of those must not make it take the middle of a new one.
     """
 
-    def __init__(self, hosting: Hosting, now_ms: int, life: int) -> None:
+    def __init__(self, hosting: ClientTable, now_ms: int, life: int) -> None:
         self._hosting = hosting
         self.unsent: list[bytes] = []
         """What `take` has to pass on."""
@@ -65,7 +65,7 @@ class Forwarding:
         self._broken = self._broken or stream == self._stream
 
     def applied(self, body: bytes, now_ms: int) -> Pending | None:
-        """Apply sees this command; if it was pending here, the stream flows. Returns as `Hosting.applied`."""
+        """Apply sees this command; if it was pending here, the stream flows. Returns as `ClientTable.applied`."""
         pending = self._hosting.applied(body)
         if pending is not None:
             self._quiet_since_ms = now_ms

@@ -14,16 +14,16 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
 from replicas.machine.core import Machine
-from replicas.paxos.door import Consensus
+from replicas.paxos.consensus import Consensus
 from replicas.paxos.types import Configuration, Entry, EntryKind, Role
-from replicas.replica import defining
-from replicas.replica.acquaintance import Acquaintance
-from replicas.replica.changing import Changing, Learner
-from replicas.replica.defining import Defining
-from replicas.replica.messages import Ask, Learning, Told, codec
+from replicas.replica import class_requests
+from replicas.replica.class_requests import ClassRequests
+from replicas.replica.known_peers import KnownPeers
+from replicas.replica.member_requests import PREFIX, MemberRequests, refuse, wait
 from replicas.replica.output import ReplicaOutput
-from replicas.replica.requests import PREFIX, Requests, refuse, wait
-from replicas.replica.upgrading import KNOWS, Upgrading
+from replicas.replica.peer_messages import Ask, Learning, Told, codec
+from replicas.replica.reconfiguration import Learner, Reconfiguration
+from replicas.replica.version_upgrade import KNOWS, VersionUpgrade
 
 __all__ = ["Membership"]
 
@@ -59,10 +59,10 @@ class Membership:
         self._machine = machine
         self._genesis = genesis
         self._submit = submit
-        self.acquaintance = Acquaintance(paxos, machine, seeds)
-        self.upgrading = Upgrading(paxos, submit)
-        self._requests: Requests | None = None  # while this replica leads
-        self._changing: Changing | None = None  # likewise
+        self.known_peers = KnownPeers(paxos, machine, seeds)
+        self.upgrading = VersionUpgrade(paxos, submit)
+        self._requests: MemberRequests | None = None  # while this replica leads
+        self._reconfiguration: Reconfiguration | None = None  # likewise
         self._asked: dict[int, tuple[int, int]] = {}  # number -> (connection, number there) of questions passed on
         self._number = 0
         self._epoch = 0
@@ -75,28 +75,28 @@ class Membership:
 
     def reign(self, now_ms: int) -> None:
         """It leads, and may answer for the group."""
-        self._changing = Changing(self._paxos, self._machine, now_ms)
-        self._requests = Requests(self._paxos, self._machine, self._changing, self._genesis, self._submit)
+        self._reconfiguration = Reconfiguration(self._paxos, self._machine, now_ms)
+        self._requests = MemberRequests(self._paxos, self._machine, self._reconfiguration, self._genesis, self._submit)
 
     def resign(self) -> None:
         """It leads no more."""
-        self._changing = self._requests = None
+        self._reconfiguration = self._requests = None
 
     def exchanged(self, machine: Machine) -> None:
         """The state is that of a peer's snapshot now."""
         self._machine = machine
-        self.acquaintance.exchanged(machine)
+        self.known_peers.exchanged(machine)
 
     def applied(self, entry: Entry) -> None:
         """The machine has applied this entry."""
         if entry.kind == EntryKind.CONFIGURATION and self._machine.configuration_epoch != self._epoch:
             self._epoch = self._machine.configuration_epoch
-            self.acquaintance.ruling_since = entry.slot
+            self.known_peers.ruling_since = entry.slot
 
     # --- what comes in
 
     @property
-    def _ears(self) -> Requests | None:
+    def _ears(self) -> MemberRequests | None:
         """Not between one question that made this leader hand over and the turn in which it resigns."""
         return self._requests if self._paxos.ready else None
 
@@ -135,8 +135,8 @@ class Membership:
                 if connection:
                     output.to_clients.append((connection, wire.Answer(asked, value)))
             case Learning():
-                if self._changing is not None:
-                    self._changing.heard(source, message, now_ms)
+                if self._reconfiguration is not None:
+                    self._reconfiguration.heard(source, message, now_ms)
 
     def _answer(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> dict[str, Any]:
         requests = self._ears
@@ -147,17 +147,19 @@ class Membership:
         except ProtocolError as error:  # what the asker's own replica would have told it
             return refuse(str(error))
 
-    def _decide(self, requests: Requests, question: str, arguments: tuple[Any, ...], now_ms: int) -> dict[str, Any]:
-        if question.startswith(defining.PREFIX):
-            return Defining(self._machine, self.upgrading, self._submit).answer(question, arguments)
+    def _decide(
+        self, requests: MemberRequests, question: str, arguments: tuple[Any, ...], now_ms: int
+    ) -> dict[str, Any]:
+        if question.startswith(class_requests.PREFIX):
+            return ClassRequests(self._machine, self.upgrading, self._submit).answer(question, arguments)
         return requests.answer(question, arguments, now_ms)
 
     # --- as time goes by
 
     def tick(self, now_ms: int, snapshot: tuple[int, int], output: ReplicaOutput) -> None:
         """To be called often. `snapshot`: bytes of one on its way here, and of the whole."""
-        if self._changing is not None:
-            self._changing.go_on(now_ms)
+        if self._reconfiguration is not None:
+            self._reconfiguration.go_on(now_ms)
         elif self._paxos.role is Role.LEARNER:
             self._report(now_ms, snapshot, output)
         elif self._say_ms:
@@ -170,7 +172,7 @@ class Membership:
         self._report_ms = now_ms + REPORT_MS
         learning = Learning(self._machine.applied, *snapshot)
         self._progress.heard(learning, now_ms)
-        output.send_now += [(other, learning) for other in self.acquaintance.links(self._machine)]
+        output.send_now += [(other, learning) for other in self.known_peers.links(self._machine)]
         if now_ms >= self._say_ms:
             if learning != self._said:
                 told = self._paxos.told
@@ -182,14 +184,14 @@ class Membership:
     @property
     def due(self) -> bool:
         """Whether `note` has something to say."""
-        return not self._announced or self.acquaintance.due(self._machine)
+        return not self._announced or self.known_peers.due(self._machine)
 
     def note(self, output: ReplicaOutput) -> None:
         """The machine has gone on: other links may be wanted."""
-        if self.acquaintance.note(self._machine) or not self._announced:
+        if self.known_peers.note(self._machine) or not self._announced:
             self._announced = True
-            output.links = self.acquaintance.links(self._machine)
+            output.links = self.known_peers.links(self._machine)
 
     def is_question(self, question: str) -> bool:
         """Whether this is for `asked`."""
-        return question.startswith((PREFIX, defining.PREFIX))
+        return question.startswith((PREFIX, class_requests.PREFIX))

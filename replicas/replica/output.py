@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.wire.messages import ToClient
 from replicas.paxos.types import Ballot, Configuration, Record
-from replicas.replica.messages import PeerMessage, SnapshotPart, SnapshotRequest
+from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
 
 __all__ = [
     "BeginSnapshot",
@@ -86,12 +86,12 @@ class ReplicaOutput:
     """Sessions whose processes run on this machine, by their numbers: when one ends, `Replica.process_ended` is to be
     called. 0: not any more."""
     to_hosts: list[tuple[int, tuple[Any, ...] | None]]
-    """(host, message), before anything is written: see `Running`."""
+    """(host, message), before anything is written: see `Executor`."""
     notices: list[str]
     """For the log: what an operator would like to know."""
     verdict: str
     """Why this replica's state cannot be right, as one sentence. Nothing else of this output, nor of any later one, may
-    leave: it is to be kept in the directory (`marks.Mark`), and the process ends."""
+    leave: it is to be kept in the directory (`corruption_mark.Mark`), and the process ends."""
 
     def __init__(self) -> None:
         self.persist = []

@@ -11,15 +11,15 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
 from dthreading.wire.rights import Rights
 from replicas.machine.core import Machine
+from replicas.machine.inspection import SHOWN_MAX
 from replicas.machine.sessions import Session
-from replicas.machine.sight import SHOWN_MAX
 from replicas.objects.base import Replicated
-from replicas.objects.limits import MACHINE_VERSION
-from replicas.paxos.door import Consensus
+from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.paxos.consensus import Consensus
 from replicas.paxos.types import Role
 from replicas.replica.ages import Ages
-from replicas.replica.hosting import Hosting
-from replicas.replica.leadership import Leadership
+from replicas.replica.client_table import ClientTable
+from replicas.replica.leader_duties import LeaderDuties
 
 __all__ = ["LOSSES_MAX", "Loss", "Observer", "add_slow", "answer", "loss_of", "role_of", "status"]
 
@@ -52,7 +52,7 @@ def role_of(paxos: Consensus) -> str:
     return _ROLES.get(paxos.role, "follower")
 
 
-def status(paxos: Consensus, machine: Machine, hosting: Hosting, snapshot_slot: int) -> dict[str, Any]:
+def status(paxos: Consensus, machine: Machine, hosting: ClientTable, snapshot_slot: int) -> dict[str, Any]:
     """What `dthreading status` shows of a replica, besides what only its shell knows."""
     return {
         "replica": paxos.replica,
@@ -108,7 +108,7 @@ class Observer:
 
     """
 
-    def __init__(self, ages: Ages, leadership: Leadership | None, now_ms: int) -> None:
+    def __init__(self, ages: Ages, leadership: LeaderDuties | None, now_ms: int) -> None:
         self._ages = ages
         self._leadership = leadership
         self._now_ms = now_ms

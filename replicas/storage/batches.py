@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One batch of the log as sectors, and how one that cannot be read is judged. The only home of the log's layout.
+"""One batch of the log as sectors, and how one that cannot be read is judged. The only place of the log's layout.
 
 A batch is what one sync makes durable. It fills whole sectors, and each sector opens with a stamp that holds the
 batch's number; what is left of them carries, as one stream,

@@ -14,7 +14,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from dthreading.wire.making import give, make_folders
+from dthreading.wire.private_files import give, make_folders
 from replicas.storage.direct import DirectWriter, direct_writer
 from replicas.storage.files import StorageLocked, StorageRefused, advice
 

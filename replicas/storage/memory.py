@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 
 from replicas.paxos.types import Durable, Record
 from replicas.storage.files import SnapshotDamaged
-from replicas.storage.identity import Identity
-from replicas.storage.snapshots import CHECKSUM_BYTES, SnapshotHeader
+from replicas.storage.identity_file import Identity
+from replicas.storage.snapshot_file import CHECKSUM_BYTES, SnapshotHeader
 from replicas.storage.store import Recovered
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a log says when it is read from its beginning. It changes nothing on the disk; mending.py does.
+"""What a log says when it is read from its beginning. It changes nothing on the disk; repair.py does.
 
 Reading follows the batches by number and chain, from segment to segment, to the first that cannot be read; what that
 one was is judged in batches.py. A segment may end early: the log goes on wherever a later one opens with the batch that
@@ -132,7 +132,7 @@ class _Reader:
 
     def _pass_replaced(self, index: int, data: bytes) -> tuple[int, bytes]:
         """The first segment that counts. A doubtful batch may have opened its segment, and was replaced by the one that
-        opens the next (mending.py); when a drop of old segments was cut short, just that one can be the oldest.
+        opens the next (repair.py); when a drop of old segments was cut short, just that one can be the oldest.
 
         It is known by what has survived of its header, and holds nothing but sectors of that number. One that is
         damaged and counts holds lower numbers than the next.

@@ -12,11 +12,10 @@ from typing import Final, NamedTuple
 
 from replicas.paxos.types import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Record
 from replicas.storage.files import Disk, Fuse, StorageFailed, StorageRefused
-from replicas.storage.identity import IDENTITY_ASIDE, IDENTITY_NAME, Identity, read_identity, write_identity
-from replicas.storage.log import WriteAheadLog
+from replicas.storage.identity_file import IDENTITY_ASIDE, IDENTITY_NAME, Identity, read_identity, write_identity
 from replicas.storage.recovery import FIRST_INDEX, LogState, load_segment, read_log
 from replicas.storage.segments import SEGMENT_ASIDE, SEGMENT_BYTES, SegmentMaker, segment_indexes, segment_name
-from replicas.storage.snapshots import (
+from replicas.storage.snapshot_file import (
     SNAPSHOT_ASIDE,
     SNAPSHOT_NAME,
     SNAPSHOT_RECEIVED,
@@ -24,6 +23,7 @@ from replicas.storage.snapshots import (
     Snapshots,
     SnapshotWriter,
 )
+from replicas.storage.write_ahead_log import WriteAheadLog
 
 __all__ = ["Recovered", "Storage"]
 

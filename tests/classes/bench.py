@@ -10,15 +10,15 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from dthreading.objects.packing import pack
-from dthreading.testing.local.hosting import Hosting
-from dthreading.wire.classes import marks
+from dthreading.objects.bundler import pack
+from dthreading.testing.local.class_host import Hosting
+from dthreading.wire.classes import decorators
 from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.marks import parameters_of
+from dthreading.wire.classes.decorators import parameters_of
 from replicas.classes.methods import Method
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.types import Configuration, EntryKind, Member
 from tests.machine.harness import Bench, Handle
 
@@ -92,7 +92,7 @@ class Led(Bench):
         ]
         program = packed.program._replace(name=self.name, parts=tuple(parts))
         self.data = Data(packed.classes)
-        self.do(commands.Define("n", version, program.encode(), replaces=True))
+        self.do(log_commands.Define("n", version, program.encode(), replaces=True))
 
     def attach(self, *arguments: Any, name: str = "it") -> Handle:
         """A new client's."""
@@ -136,7 +136,7 @@ class Plain:
         self.me = cls(*arguments, **named)
 
     def call(self, name: str, *arguments: Any, caller: str = "") -> Any:
-        marks.present.caller = caller
+        decorators.present.caller = caller
         value = getattr(type(self.me), name)
         result = value.fget(self.me) if isinstance(value, property) else getattr(self.me, name)(*arguments)
         return list(result) if hasattr(result, "__next__") else True if result is self.me else result

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ClassMismatch
+from replicas.classes.host_messages import LEFT, Step
 from replicas.classes.instance import BATCH_STEPS
-from replicas.classes.messages import LEFT, Step
-from replicas.machine import commands
+from replicas.machine import log_commands
 from tests.classes.bench import NOW_S, Led, module_of
 from tests.machine.harness import Handle
 
@@ -70,10 +70,10 @@ def tables(tmp_path: Path) -> Tables:
     return Tables(tmp_path)
 
 
-def entry(tables: Tables, *steps: Any, after: Any = None) -> commands.Ran:
+def entry(tables: Tables, *steps: Any, after: Any = None) -> log_commands.Ran:
     known = tables.object("it")
     after = known.state if after is None else after
-    return commands.Ran(known.number, after, (9, 9, 9), (), steps, b"", 0, True, 0, None, False, "")
+    return log_commands.Ran(known.number, after, (9, 9, 9), (), steps, b"", 0, True, 0, None, False, "")
 
 
 def test_an_entry_counts_only_behind_the_state_that_it_names(tables: Tables) -> None:
@@ -134,7 +134,7 @@ def test_an_edited_class_gets_what_its_init_makes_besides(tables: Tables) -> Non
 def test_a_class_that_comes_back_hears_who_has_left_meanwhile(tables: Tables) -> None:
     guest, other = tables.attach(), tables.attach()
     tables.say(guest, "fill", 3)
-    tables.do(commands.Forget("n", tables.name))
+    tables.do(log_commands.Forget("n", tables.name))
     with pytest.raises(ClassMismatch, match="does not know the class"):
         other.reset()
     guest.client.close()

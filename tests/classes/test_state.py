@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded
-from replicas.classes import images
-from replicas.replica import running
+from replicas.classes import checkpoints
+from replicas.replica import executor
 from tests.classes.bench import Plain, Replica, module_of
 
 CLASS = """
@@ -109,7 +109,7 @@ def test_too_large_a_change_is_refused_and_a_large_one_comes_in_parts(tmp_path: 
     with pytest.raises(LimitExceeded, match="CHANGE_BYTES_MAX"):
         replica.call("keep")
     assert replica.call("use") is None
-    assert max(len(entry.value) for entry in replica.log) < running.PART_BYTES + 1_000
+    assert max(len(entry.value) for entry in replica.log) < executor.PART_BYTES + 1_000
     assert len(replica.object("it").image) > 15_000_000
 
 
@@ -127,7 +127,7 @@ def test_hunks_make_the_new_image_of_the_old(edits: list[tuple[int, int, bytes]]
     for at, cut, put in edits:
         new = new[:at] + put + new[at + cut :]
     made, at = b"", 0
-    for start, end, put in images.difference(old, new):
+    for start, end, put in checkpoints.difference(old, new):
         assert at <= start <= end
         made, at = made + old[at:start] + put, end
     assert made + old[at:] == new

@@ -17,8 +17,8 @@ import pytest
 
 import dthreading as threading
 from dthreading.objects import named, reset, within
-from dthreading.objects.packing import plain_class
-from dthreading.objects.shared import Method
+from dthreading.objects.bundler import plain_class
+from dthreading.objects.class_proxy import Method
 from dthreading.session.calls import CALL
 from dthreading.testing import local
 from tests.classes.bench import Plain, Replica, module_of, outcome_of
@@ -162,7 +162,7 @@ def test_a_call_keeps_its_object_while_another_thread_brings_the_class(
             return call(target, *arguments, **named)
 
         monkeypatch.setattr(client, "call", overtaken)
-        monkeypatch.setattr(client, "detach", lambda target, leash=None: (let_go.append(target), detach(target, leash)))
+        monkeypatch.setattr(client, "detach", lambda target, pin=None: (let_go.append(target), detach(target, pin)))
         assert meeting.wait() == 2
         assert let_go
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgpack
 
-from dthreading.objects.packing import pack
+from dthreading.objects.bundler import pack
 from tests.classes.bench import module_of
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -74,7 +74,7 @@ class Store{T}:
 """
 
 
-DIGEST = "import store; from dthreading.objects.packing import pack; print(pack(store.Store).program.digest)"
+DIGEST = "import store; from dthreading.objects.bundler import pack; print(pack(store.Store).program.digest)"
 
 
 def find(version: str) -> str:
@@ -102,9 +102,9 @@ def test_a_class_with_types_in_brackets_is_the_same_without(tmp_path: Path) -> N
 PLAY = """
 import sys
 from pathlib import Path
-from replicas.classes.images import Image
-from replicas.classes.library import Clock
-from replicas.classes.loading import Loaded
+from replicas.classes.checkpoints import Image
+from replicas.classes.patched_modules import Clock
+from replicas.classes.class_loader import Loaded
 
 program, kept = map(Path, sys.argv[1:])
 image = Image(Loaded(program.read_bytes(), Clock(lambda: 1.0), dates=False))

@@ -28,15 +28,15 @@ _spec.loader.exec_module(fake_module)
 SETTLED_S = 5.0
 
 
-def lanes_of_nobody(client: Client) -> list[int]:
-    """Lanes that no call waits on and no undo, and that cannot be borrowed all the same: each is one call fewer, for
-    ever, and at LANES_PER_SESSION_MAX nobody of the process may call any more.
+def call_slots_of_nobody(client: Client) -> list[int]:
+    """Call slots that no call waits on and no undo, and that cannot be borrowed all the same: each is one call fewer,
+    for ever, and at LANES_PER_SESSION_MAX nobody of the process may call any more.
     """
     session = client._service.session
     if session is None or session.over:
         return []
-    busy = [lane for lane in session._lanes.all() if lane not in session._lanes.free]
-    return [lane.index for lane in busy if lane.pending is None and lane.undo is None]
+    busy = [call_slot for call_slot in session._call_slots.all() if call_slot not in session._call_slots.free]
+    return [call_slot.index for call_slot in busy if call_slot.pending is None and call_slot.undo is None]
 
 
 @pytest.fixture
@@ -55,13 +55,13 @@ def fake() -> Iterator[Any]:
 
 
 @pytest.fixture
-def lanes_lost() -> int:
-    """How many lanes a test may cost. (A tracer strikes also between lines where no signal is looked at.)"""
+def call_slots_lost() -> int:
+    """How many call slots a test may cost. (A tracer strikes also between lines where no signal is looked at.)"""
     return 0
 
 
 @pytest.fixture
-def make_client(secret_file: Path, lanes_lost: int) -> Iterator[Callable[..., Client]]:
+def make_client(secret_file: Path, call_slots_lost: int) -> Iterator[Callable[..., Client]]:
     made: list[Client] = []
 
     def make(*fakes: Any, **settings: Any) -> Client:
@@ -71,12 +71,12 @@ def make_client(secret_file: Path, lanes_lost: int) -> Iterator[Callable[..., Cl
 
     yield make
     until = time.monotonic() + SETTLED_S
-    while sum(len(lanes_of_nobody(client)) for client in made) > lanes_lost and time.monotonic() < until:
+    while sum(len(call_slots_of_nobody(client)) for client in made) > call_slots_lost and time.monotonic() < until:
         time.sleep(0.001)  # a caller may be between its answer and its last line
-    lost = [lanes_of_nobody(client) for client in made]
+    lost = [call_slots_of_nobody(client) for client in made]
     for client in made:
         client.close()
-    assert sum(map(len, lost)) <= lanes_lost, f"nobody has these lanes, and nobody will: {lost}"
+    assert sum(map(len, lost)) <= call_slots_lost, f"nobody has these call slots, and nobody will: {lost}"
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica that is no replica: one thread, real sockets, locks and queues simple enough to be right at a glance.
 
-It speaks the whole protocol to any number of clients, remembers each lane's answer as a replica does, and does on
+It speaks the whole protocol to any number of clients, remembers each call slot's answer as a replica does, and does on
 demand what a test needs: swallow answers, cut connections, fall silent, send its clients on.
 """
 
@@ -102,9 +102,9 @@ class State:
             return []
         thing.fence += 1
         thing.holder = thing.waiting.popleft()
-        session, lane, number = thing.holder
-        reply = Reply(lane, number, Status.OK, thing.fence)
-        self.sessions[session].answers[lane] = reply
+        session, call_slot, number = thing.holder
+        reply = Reply(call_slot, number, Status.OK, thing.fence)
+        self.sessions[session].answers[call_slot] = reply
         return [(session, reply)]
 
 
@@ -275,29 +275,29 @@ class Fake:
 
     def _call(self, peer: _Peer, call: Call) -> None:
         session = self.state.sessions[call.session]
-        if call.number < session.numbers.get(call.lane, 0):
+        if call.number < session.numbers.get(call.call_slot, 0):
             return
-        if call.number == session.numbers.get(call.lane):
-            answer = session.answers.get(call.lane)
-            peer.say(answer if answer is not None else Reply(call.lane, call.number, Status.PARKED, None))
+        if call.number == session.numbers.get(call.call_slot):
+            answer = session.answers.get(call.call_slot)
+            peer.say(answer if answer is not None else Reply(call.call_slot, call.number, Status.PARKED, None))
             return
         if self.on_call is not None and self.on_call(call):
             return
-        session.numbers[call.lane] = call.number
-        session.answers.pop(call.lane, None)
+        session.numbers[call.call_slot] = call.number
+        session.answers.pop(call.call_slot, None)
         self.state.applied.append(call)
         name = session.handles.get(call.handle)
         if name is None:
             self._answer(peer, call, Status.ERROR, ("gone", "no such handle", ()))
             return
-        self._operate(peer, call, self.state.lock(name), (call.session, call.lane, call.number))
+        self._operate(peer, call, self.state.lock(name), (call.session, call.call_slot, call.number))
 
     def _operate(self, peer: _Peer, call: Call, thing: Thing, caller: tuple[int, int, int]) -> None:
         match call.operation, call.arguments:
             case "acquire", (True, *_) if thing.holder is not None:
                 thing.waiting.append(caller)
                 if call.tell:
-                    peer.say(Reply(call.lane, call.number, Status.PARKED, None))
+                    peer.say(Reply(call.call_slot, call.number, Status.PARKED, None))
             case "acquire", _ if thing.holder is not None:
                 self._answer(peer, call, Status.OK, False)
             case "acquire", _:
@@ -317,19 +317,19 @@ class Fake:
                 self._answer(peer, call, Status.OK, thing.items.popleft())
             case "wait", _:
                 if call.tell:
-                    peer.say(Reply(call.lane, call.number, Status.PARKED, None))
+                    peer.say(Reply(call.call_slot, call.number, Status.PARKED, None))
             case _:
                 self._answer(peer, call, Status.OK, call.arguments)
 
     def _answer(self, peer: _Peer, call: Call, status: Status, value: Any) -> None:
-        reply = Reply(call.lane, call.number, status, value)
-        self.state.sessions[call.session].answers[call.lane] = reply
+        reply = Reply(call.call_slot, call.number, status, value)
+        self.state.sessions[call.session].answers[call.call_slot] = reply
         peer.say(reply)
 
     def _withdraw(self, peer: _Peer, withdraw: Withdraw) -> None:
         state = self.state
         session = state.sessions[withdraw.session]
-        caller = (withdraw.session, withdraw.lane, withdraw.number)
+        caller = (withdraw.session, withdraw.call_slot, withdraw.number)
         replies: list[Any] = []
         for thing in state.things.values():
             if caller in thing.waiting:
@@ -337,13 +337,13 @@ class Fake:
             elif thing.holder == caller and withdraw.undo:
                 replies = state.hand_over(thing)
             elif thing.holder == caller:
-                peer.say(session.answers[withdraw.lane])
+                peer.say(session.answers[withdraw.call_slot])
                 return
-        if withdraw.number < session.numbers.get(withdraw.lane, 0):
+        if withdraw.number < session.numbers.get(withdraw.call_slot, 0):
             return
-        session.numbers[withdraw.lane] = withdraw.number
+        session.numbers[withdraw.call_slot] = withdraw.number
         status, value = (Status.ERROR, ("runtime", "withdrawn", ())) if withdraw.undo else (Status.OK, False)
-        reply = session.answers[withdraw.lane] = Reply(withdraw.lane, withdraw.number, status, value)
+        reply = session.answers[withdraw.call_slot] = Reply(withdraw.call_slot, withdraw.number, status, value)
         peer.say(reply)
         self._spread(replies)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import dns.name
 import dns.rrset
 
-from replicas.naming.answering import Responder
+from replicas.naming.responder import Responder
 from replicas.naming.zone import Zone
 
 Answering = Callable[[bytes], bytes | None]

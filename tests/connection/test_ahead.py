@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is said and not waited for: it is on its way, before all that its thread says next, and costs nobody a lane."""
+"""What is said and not waited for: it is on its way, before all that its thread says next, and costs nobody a call
+slot.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.connection import ahead
+from dthreading.connection import one_way_calls
 from dthreading.connection.client import Client
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
 from dthreading.session import CHANGE, READ
@@ -40,7 +42,7 @@ def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monk
     client.call(jobs, "echo", (), READ)
     assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "it is of another session"
     assert not client.tell(target("others"), "done", (), CHANGE, client.session), "nobody is attached to it"
-    monkeypatch.setattr(ahead, "AHEAD_MAX", 0)
+    monkeypatch.setattr(one_way_calls, "AHEAD_MAX", 0)
     assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many are on their way"
     client.close()
     assert not client.tell(jobs, "done", (), CHANGE, client.session)
@@ -48,7 +50,7 @@ def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monk
 
 
 def test_on_the_next_connection_it_comes_first(fake: Fake, client: Client) -> None:
-    """It may have a later lane than what its thread asks for next."""
+    """It may have a later call slot than what its thread asks for next."""
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
     fake.on_call = lambda _: True
@@ -92,9 +94,9 @@ def test_a_forked_child_leaves_it_to_its_parent(fake: Fake, run: Any) -> None:
 def test_it_leaves_with_the_next_call_of_those_who_read_for_themselves() -> None:
     """So both are in one batch of the log. Where the service thread reads, nobody would look whether a call follows."""
     link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
-    assert ahead.pace(link) == NO_SIGNAL
+    assert one_way_calls.pace(link) == NO_SIGNAL
     link.role.ours = False
-    assert ahead.pace(link) == NO_HURRY
+    assert one_way_calls.pace(link) == NO_HURRY
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")

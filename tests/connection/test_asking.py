@@ -14,7 +14,7 @@ import pytest
 from client_fake import SECRET
 
 from dthreading.config import Settings
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.errors import GroupUnreachable, ProtocolError
 from dthreading.wire.auth import Acceptor, Binding
 from dthreading.wire.codec import decode, encode
@@ -59,13 +59,17 @@ def stopping() -> Iterator[Any]:
 def test_a_replica_that_is_stopping_may_still_answer(stopping: Any, secret_file: Path) -> None:
     """It tells all its clients to move on, people too, and the answer may come after that."""
     server = stopping(MoveOn("stopping"), Answer(1, {"replica": 1}))
-    assert asking.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {"replica": 1}
+    assert admin_client.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {
+        "replica": 1
+    }
 
 
 def test_a_replica_that_stops_without_an_answer_is_one_that_did_not_answer(stopping: Any, secret_file: Path) -> None:
     """Not one that speaks another protocol: the next one is asked then."""
     with pytest.raises(GroupUnreachable, match="ended the connection"):
-        asking.ask_server(Settings(servers=("one",), secret=secret_file), stopping(MoveOn("stopping")), "status", ())
+        admin_client.ask_server(
+            Settings(servers=("one",), secret=secret_file), stopping(MoveOn("stopping")), "status", ()
+        )
 
 
 def test_a_question_goes_on_to_the_next_server_when_another_program_has_the_port(
@@ -75,8 +79,11 @@ def test_a_question_goes_on_to_the_next_server_when_another_program_has_the_port
     other = Stranger("a web server")
     try:
         servers = other.address, stopping(Answer(1, "an answer"))
-        assert asking.ask_any(Settings(servers=servers, namespace="", secret=secret_file), "status", ()) == "an answer"
+        assert (
+            admin_client.ask_any(Settings(servers=servers, namespace="", secret=secret_file), "status", ())
+            == "an answer"
+        )
         with pytest.raises(ProtocolError):
-            asking.ask_any(Settings(servers=(other.address,), namespace="", secret=secret_file), "status", ())
+            admin_client.ask_any(Settings(servers=(other.address,), namespace="", secret=secret_file), "status", ())
     finally:
         other.stop()

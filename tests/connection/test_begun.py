@@ -9,8 +9,8 @@ import threading
 import pytest
 from client_fake import Fake
 
-import dthreading.connection.begun
-from dthreading.connection import begun
+import dthreading.connection.pipelining
+from dthreading.connection import pipelining
 from dthreading.connection.client import Client
 from dthreading.errors import GroupUnreachable
 from dthreading.session import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
@@ -35,8 +35,8 @@ class Each(threading.Thread):
         self._call()
 
 
-def mix_lanes(client: Client, fake: Fake) -> None:
-    """The next calls have lanes in another order than they are begun in."""
+def mix_call_slots(client: Client, fake: Fake) -> None:
+    """The next calls have call slots in another order than they are begun in."""
     fake.on_call = lambda _: True
     callers = [Caller(client, target(), "echo", (), READ) for _ in range(6)]
     until(lambda: len(said(fake, Call)) >= 6)
@@ -49,7 +49,7 @@ def mix_lanes(client: Client, fake: Fake) -> None:
 def test_many_are_on_their_way_at_one_time_and_come_in_order(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(begun, "TOGETHER_MAX", 4)
+    monkeypatch.setattr(pipelining, "TOGETHER_MAX", 4)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 10)
@@ -61,8 +61,8 @@ def test_many_are_on_their_way_at_one_time_and_come_in_order(
 
 
 def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: Client) -> None:
-    """Whatever their lanes: items of a queue that moves must not change places."""
-    mix_lanes(client, fake)
+    """Whatever their call slots: items of a queue that moves must not change places."""
+    mix_call_slots(client, fake)
     fake.on_call = lambda _: True
     each = Each(client, 6)
     until(lambda: len(arguments(fake)) == 6)
@@ -74,7 +74,7 @@ def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: 
 
 
 def test_keepalives_do_not_wait_behind_a_megabyte(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(begun, "BYTES_MAX", 100)
+    monkeypatch.setattr(pipelining, "BYTES_MAX", 100)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 50)
@@ -111,7 +111,7 @@ def test_another_thread_may_go_on_with_a_call(fake: Fake, client: Client) -> Non
 
 
 def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Client) -> None:
-    """Each lane is free again: the fixture looks."""
+    """Each call slot is free again: the fixture looks."""
     client.call(target(), "echo", (), READ)
     step, place = 0, "somewhere"
     while place:
@@ -120,6 +120,6 @@ def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Clie
             place = struck_at(
                 step,
                 lambda: client.call_each(target(), "echo", [(1,), (2,)], PUT_NOWAIT),
-                {dthreading.connection.begun.__file__},
+                {dthreading.connection.pipelining.__file__},
             )
     assert step > 20

@@ -87,7 +87,7 @@ def test_an_error_keeps_nothing_alive(client: Client) -> None:
         gc.enable()
 
 
-def test_what_became_of_a_deleted_object_costs_no_lane(fake: Fake, client: Client) -> None:
+def test_what_became_of_a_deleted_object_costs_no_call_slot(fake: Fake, client: Client) -> None:
     """However it is told: a program may ask for it again and again."""
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -119,7 +119,7 @@ def test_many_threads_share_one_connection(fake: Fake, client: Client) -> None:
         thread.join()
     assert fake.connections == 1
     assert len(said(fake, Open)) == 1
-    assert len({call.lane for call in said(fake, Call)}) <= 8
+    assert len({call.call_slot for call in said(fake, Call)}) <= 8
 
 
 def test_a_blocked_call_is_answered_when_its_turn_comes(fake: Fake, client: Client) -> None:
@@ -307,8 +307,8 @@ def test_such_a_call_leaves_no_ghost(fake: Fake, make_client: MakeClient) -> Non
     assert client.call(lock, "acquire", (False, 1), TRY_ACQUIRE).value == 1
 
 
-@pytest.mark.parametrize(("operation", "manner"), [("release", RELEASE), ("put", PUT_SIMPLE), ("task_done", CHANGE)])
-def test_what_gives_back_is_not_given_up(fake: Fake, make_client: MakeClient, operation: str, manner: Any) -> None:
+@pytest.mark.parametrize(("operation", "policy"), [("release", RELEASE), ("put", PUT_SIMPLE), ("task_done", CHANGE)])
+def test_what_gives_back_is_not_given_up(fake: Fake, make_client: MakeClient, operation: str, policy: Any) -> None:
     """Nobody else can do it while this process lives, and the end of a `with` is not tried again."""
     client = make_client(fake, lease=0.5)
     lock = target()
@@ -320,7 +320,7 @@ def test_what_gives_back_is_not_given_up(fake: Fake, make_client: MakeClient, op
         return True
 
     fake.on_call = swallow
-    caller = Caller(client, lock, operation, (1,), manner)
+    caller = Caller(client, lock, operation, (1,), policy)
     until(lambda: swallowed and time.monotonic() > swallowed[0] + 0.7)  # longer than a lease, which it keeps
     fake.on_call = None
     fake.cut()

@@ -27,7 +27,7 @@ def early(fake: Fake, client: Client, operation: str = "release") -> Call:
     until(lambda: len(said(fake, Call)) > known)
     call = said(fake, Call)[-1]
     assert call.tell
-    fake.say(Reply(call.lane, call.number, Status.PARKED, ("foreseen",)))
+    fake.say(Reply(call.call_slot, call.number, Status.PARKED, ("foreseen",)))
     assert caller.result().value == "foreseen"
     return call
 
@@ -37,29 +37,29 @@ def unconfirmed(client: Client) -> int:
     return len(client._service.session.unconfirmed)
 
 
-def test_its_lane_is_kept_until_the_log_has_answered(fake: Fake, client: Client) -> None:
+def test_its_call_slot_is_kept_until_the_log_has_answered(fake: Fake, client: Client) -> None:
     release = early(fake, client)
     client.call(ORDERS, "echo", (), READ)
-    assert said(fake, Call)[-1].lane != release.lane
-    fake.say(Reply(release.lane, release.number, Status.OK, None))
+    assert said(fake, Call)[-1].call_slot != release.call_slot
+    fake.say(Reply(release.call_slot, release.number, Status.OK, None))
     until(lambda: not unconfirmed(client) and not client._service.session.lent())
 
 
 def test_the_next_leader_hears_them_again_in_their_order(fake: Fake, client: Client) -> None:
-    """Whichever lanes they have: a notify behind its release would be refused."""
+    """Whichever call slots they have: a notify behind its release would be refused."""
     first = early(fake, client, "first")
     notify = early(fake, client, "notify")
-    fake.say(Reply(first.lane, first.number, Status.OK, None))
+    fake.say(Reply(first.call_slot, first.number, Status.OK, None))
     until(lambda: client._service.session.lent() == 1)
     release = early(fake, client)
-    assert release.lane < notify.lane
+    assert release.call_slot < notify.call_slot
     fake.on_call = lambda _: True
     fake.state.heard.clear()
     fake.cut()
     until(lambda: len(said(fake, Call)) >= 2)
     assert said(fake, Call) == [notify, release]
     for call in (notify, release):
-        fake.say(Reply(call.lane, call.number, Status.OK, None))
+        fake.say(Reply(call.call_slot, call.number, Status.OK, None))
 
 
 def test_a_late_refusal_reaches_on_lost_and_the_log(
@@ -68,7 +68,7 @@ def test_a_late_refusal_reaches_on_lost_and_the_log(
     told: SimpleQueue[Lost] = SimpleQueue()
     client = make_client(fake, on_lost=told.put)
     release = early(fake, client)
-    fake.say(Reply(release.lane, release.number, Status.ERROR, ("lock_lost", "an operator took it", ())))
+    fake.say(Reply(release.call_slot, release.number, Status.ERROR, ("lock_lost", "an operator took it", ())))
     lost = told.get(timeout=20)
     assert lost.session == client.session
     assert "release of Lock 'orders' was refused after it had returned: an operator took it" in lost.why
@@ -87,7 +87,7 @@ def test_a_process_ends_only_when_the_log_has_it(
     fake.cut()
     until(lambda: said(fake, Call).count(release) == 2)
     assert not said(fake, word)
-    fake.say(Reply(release.lane, release.number, Status.OK, None))
+    fake.say(Reply(release.call_slot, release.number, Status.OK, None))
     ending.join()
     until(lambda: said(fake, word))
 
@@ -100,6 +100,6 @@ def test_after_its_goodbye_a_process_waits_for_the_log(fake: Fake, client: Clien
     caller = Caller(client, ORDERS, "notify", (), RELEASE)
     until(lambda: len(said(fake, Call)) == 2)
     call = said(fake, Call)[-1]
-    fake.say(Reply(call.lane, call.number, Status.PARKED, ("foreseen",)))
-    fake.say(Reply(call.lane, call.number, Status.OK, "logged"))
+    fake.say(Reply(call.call_slot, call.number, Status.PARKED, ("foreseen",)))
+    fake.say(Reply(call.call_slot, call.number, Status.OK, "logged"))
     assert caller.result().value == "logged"

@@ -21,10 +21,10 @@ import pytest
 
 from dthreading import config
 from dthreading.commands import cli
-from dthreading.connection import embedded, starting
-from dthreading.connection.asking import ask_any
-from dthreading.connection.dialing import Dialer
-from dthreading.connection.finding import Finder
+from dthreading.connection import embedded, embedded_start
+from dthreading.connection.admin_client import ask_any
+from dthreading.connection.dialer import Dialer
+from dthreading.connection.discovery import Finder
 from dthreading.errors import GroupUnreachable
 from dthreading.session import READ, ClientSession, PendingCall, Target
 from dthreading.wire.messages import Lifetime
@@ -202,7 +202,7 @@ def test_nobody_is_spoken_to_in_a_folder_that_others_may_enter(home: Path) -> No
 def test_a_frozen_program_is_told_what_to_do(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     with pytest.raises(GroupUnreachable, match="frozen"):
-        starting.start(embedded.directory())
+        embedded_start.start(embedded.directory())
 
 
 @pytest.mark.parametrize(("end", "refused"), [("os.kill(os.getpid(), 9)", False), ("os._exit(127)", True)])
@@ -216,11 +216,11 @@ def test_a_shell_that_is_killed_while_it_starts_the_group(
         return plainly([sys.executable, "-c", f"import os; {end}"], **options)
 
     monkeypatch.setattr(subprocess, "run", run)
-    starter = starting.Starter()
+    starter = embedded_start.Starter()
     with pytest.raises(GroupUnreachable, match="could not be started") if refused else contextlib.nullcontext():
         starter.ensure(0.0)
         starter.ensure(0.1)
-        starter.ensure(0.2 + starting.START_AGAIN_S)
+        starter.ensure(0.2 + embedded_start.START_AGAIN_S)
     starter.found()
 
 
@@ -348,13 +348,13 @@ def test_who_keeps_the_directory_is_told_to_those_who_wait_in_vain(home: Path) -
 
 
 def test_a_refusal_of_the_server_reaches_the_caller(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    starter = starting.Starter()
+    starter = embedded_start.Starter()
     data = Path(embedded.directory())
     embedded.private_folder(str(data))
     (data / "log").write_text("dthreading-server: the directory was written by a newer version\n")
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
-    monkeypatch.setattr(starting, "start", lambda _: reading)
+    monkeypatch.setattr(embedded_start, "start", lambda _: reading)
     starter.ensure(0.0)
     starter.ensure(0.1)
     os.close(writing)

@@ -15,7 +15,7 @@ import pytest
 from client_fake import Fake
 
 from dthreading.config import Lost
-from dthreading.connection import reporting
+from dthreading.connection import session_events
 from dthreading.connection.client import Client
 from dthreading.session import ACQUIRE, READ, ClientSession, PendingCall
 from tests.connection.calling import target, until
@@ -26,7 +26,7 @@ MakeClient = Callable[..., Client]
 @pytest.fixture(autouse=True)
 def holding(monkeypatch: pytest.MonkeyPatch) -> None:
     """A loss is an error only where something is held."""
-    monkeypatch.setattr(reporting, "holders", [lambda _: True])
+    monkeypatch.setattr(session_events, "holders", [lambda _: True])
 
 
 def lose(fake: Fake, client: Client) -> None:

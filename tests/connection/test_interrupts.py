@@ -10,13 +10,13 @@ import pytest
 from client_fake import Fake
 
 import dthreading.connection.client
-import dthreading.connection.dialing
+import dthreading.connection.dialer
 import dthreading.connection.link
-import dthreading.connection.reading
+import dthreading.connection.reader
 import dthreading.connection.service
+import dthreading.session.call_slots
 import dthreading.session.calls
 import dthreading.session.core
-import dthreading.session.lanes
 from dthreading.connection.client import Client
 from dthreading.session import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
 from tests.connection.calling import target, until
@@ -26,27 +26,27 @@ FILES = {
     module.__file__
     for module in (
         dthreading.connection.client,
-        dthreading.connection.dialing,
+        dthreading.connection.dialer,
         dthreading.connection.link,
-        dthreading.connection.reading,
+        dthreading.connection.reader,
         dthreading.connection.service,
         dthreading.session.calls,
         dthreading.session.core,
-        dthreading.session.lanes,
+        dthreading.session.call_slots,
     )
 }
 
-UNBROKEN = "free.append(lane)"
+UNBROKEN = "free.append(call_slot)"
 """Between it and the line before it no signal is looked at, only a tracer comes in."""
 
 
-LINES_WITH_A_LANE_IN_HAND = 8
+LINES_WITH_A_CALL_SLOT_IN_HAND = 8
 """From the one that borrows it to the one that publishes it: there, too."""
 
 
 @pytest.fixture
-def lanes_lost() -> int:
-    return LINES_WITH_A_LANE_IN_HAND
+def call_slots_lost() -> int:
+    return LINES_WITH_A_CALL_SLOT_IN_HAND
 
 
 def source(place: str) -> str:

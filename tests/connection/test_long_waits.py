@@ -12,7 +12,7 @@ import pytest
 from client_fake import Fake
 
 from dthreading.config import Settings
-from dthreading.connection import long_waits, reporting
+from dthreading.connection import long_waits, session_events
 from dthreading.connection.client import Client
 from dthreading.session import ACQUIRE, READ, RELEASE
 from tests.connection.calling import Caller, target, until
@@ -25,7 +25,7 @@ MakeClient = Callable[..., Client]
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody waits two seconds for this."""
     monkeypatch.setattr(long_waits, "LONG_S", 0.1)
-    monkeypatch.setattr(reporting, "LONG_S", 0.1)
+    monkeypatch.setattr(session_events, "LONG_S", 0.1)
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.config import Settings
-from dthreading.connection.one_group import OneGroup
+from dthreading.connection.group_check import GroupCheck
 from dthreading.wire.messages import Welcome
 
 
@@ -18,6 +18,6 @@ def test_members_are_known_by_any_name_of_this_machine(configured: str, advertis
     """Nobody is asked, so no first call waits for an answer."""
     settings = Settings(servers=tuple(configured.format(port) for port in (1, 2, 3)), namespace="")
     welcome = Welcome("group", 1, "", tuple(advertised.format(port) for port in (1, 2, 3)))
-    one_group = OneGroup(settings, lambda: None)
+    one_group = GroupCheck(settings, lambda: None)
     assert not one_group.doubts(settings.servers[0], welcome, (), 0.0)
     assert not one_group.asks

@@ -16,10 +16,10 @@ import pytest
 from client_fake import Fake
 
 from dthreading.config import Settings
-from dthreading.connection import threads
+from dthreading.connection import thread_ids
 from dthreading.connection.client import _AGAIN, Client
-from dthreading.connection.dialing import Dialer
-from dthreading.connection.finding import Finder
+from dthreading.connection.dialer import Dialer
+from dthreading.connection.discovery import Finder
 from dthreading.connection.service import Service
 from dthreading.errors import (
     GroupUnreachable,
@@ -39,8 +39,8 @@ from dthreading.session import (
     TRY_ACQUIRE,
     WAIT_BARRIER,
     WAIT_CONDITION,
+    CallPolicy,
     Deadline,
-    Manner,
     PendingCall,
 )
 from dthreading.session import State as SessionState
@@ -54,7 +54,7 @@ def dialer_of(settings: Settings) -> Dialer:
     return Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease)
 
 
-def test_a_lane_that_was_given_back_too_soon_is_not_lent_to_the_callers_next_call(
+def test_a_call_slot_that_was_given_back_too_soon_is_not_lent_to_the_callers_next_call(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Interrupted between the answer and the return: a new call there would acknowledge a grant that nobody has."""
@@ -68,7 +68,7 @@ def test_a_lane_that_was_given_back_too_soon_is_not_lent_to_the_callers_next_cal
     assert session.begin(granted)
     service.wake()
     assert wake.acquire(timeout=20)
-    lane = granted.lane
+    call_slot = granted.call_slot
     session.finish(granted)
     later: list[Any] = []
     with monkeypatch.context() as held_up:
@@ -76,7 +76,7 @@ def test_a_lane_that_was_given_back_too_soon_is_not_lent_to_the_callers_next_cal
         service.abandon(granted)
         following = PendingCall(lock, "echo", (), READ, wake=threading.Lock())
         assert session.begin(following)
-        assert following.lane is not lane
+        assert following.call_slot is not call_slot
     for asked in later:
         service._ask(*asked)
     until(lambda: following.settled and fake.state.things["orders"].holder is None)
@@ -177,7 +177,7 @@ def test_who_waits_in_a_forked_child_is_told_that_the_answer_is_the_parents() ->
 
 
 @pytest.mark.parametrize(
-    ("manner", "sent", "told", "told_in_time"),
+    ("policy", "sent", "told", "told_in_time"),
     [
         (ACQUIRE, True, type(None), None),
         (TRY_ACQUIRE, True, GroupUnreachable, None),
@@ -198,11 +198,11 @@ def test_who_waits_in_a_forked_child_is_told_that_the_answer_is_the_parents() ->
     ],
 )
 def test_what_is_told_of_a_call_whose_session_has_ended(
-    make_client: MakeClient, manner: Manner, sent: bool, told: type, told_in_time: type | None
+    make_client: MakeClient, policy: CallPolicy, sent: bool, told: type, told_in_time: type | None
 ) -> None:
     """Only what may have happened is of unknown outcome; what never left is asked again, as long as there is time."""
     client = make_client("127.0.0.1:1")
-    call = PendingCall(target(), "operation", (), manner)
+    call = PendingCall(target(), "operation", (), policy)
     call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
     for timeout, expected in ((-1.0, told), (1000.0, told_in_time)):
         failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
@@ -210,13 +210,13 @@ def test_what_is_told_of_a_call_whose_session_has_ended(
 
 
 @pytest.mark.parametrize(
-    ("manner", "told"),
+    ("policy", "told"),
     [(RELEASE, LockLost), (CHANGE, OutcomeUnknown), (PUT_NOWAIT, OutcomeUnknown), (END_ACTION, BrokenBarrierError)],
 )
-def test_who_slept_through_his_lease_hears_of_the_loss(make_client: MakeClient, manner: Manner, told: type) -> None:
+def test_who_slept_through_his_lease_hears_of_the_loss(make_client: MakeClient, policy: CallPolicy, told: type) -> None:
     """The caller may look at the clock before the service thread does: its time is up, and so is the session's."""
     client = make_client("127.0.0.1:1")
-    call = PendingCall(target(), "operation", (), manner)
+    call = PendingCall(target(), "operation", (), policy)
     call.session, call.sent = (
         SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False),
         True,
@@ -251,7 +251,7 @@ def test_that_an_item_has_arrived_is_said_before_its_caller_goes_on(fake: Fake, 
             pass
 
     call: Any = PendingCall(target(), "get", (True, 1), GET)
-    call.session, call.lane, call.number = client._service.session, SimpleNamespace(index=0), 1
+    call.session, call.call_slot, call.number = client._service.session, SimpleNamespace(index=0), 1
     link._writing = Busy()
     assert client._service.received(call)
     assert not link.outbox
@@ -293,6 +293,6 @@ def test_patience_is_had_once() -> None:
 
 def test_a_thread_has_one_number_at_a_time() -> None:
     """Also one that has spoken for another process and is itself again."""
-    own = threads.thread_token()
-    assert threads.rename(0) == threads.token_of(threading.get_ident()) != own
-    assert threads.rename(own) == threads.token_of(threading.get_ident()) == own
+    own = thread_ids.thread_token()
+    assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own
+    assert thread_ids.rename(own) == thread_ids.token_of(threading.get_ident()) == own

@@ -20,10 +20,10 @@ import pytest
 from client_fake import Fake
 
 import dthreading.connection.link
-import dthreading.connection.reading
+import dthreading.connection.reader
 import dthreading.connection.service
 import dthreading.session.calls
-from dthreading.connection import reading
+from dthreading.connection import reader
 from dthreading.connection.client import Client
 from dthreading.connection.link import Link
 from dthreading.errors import GroupUnreachable
@@ -41,7 +41,7 @@ FILES = {
     module.__file__
     for module in (
         dthreading.connection.link,
-        dthreading.connection.reading,
+        dthreading.connection.reader,
         dthreading.connection.service,
         dthreading.session.calls,
     )
@@ -55,9 +55,9 @@ LONG_S = 60.0
 def nothing_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever has the role keeps it until something happens, and nobody is thought stuck."""
     for name in ("LINGER_S", "READ_S", "STUCK_S"):
-        monkeypatch.setattr(reading, name, LONG_S)
-    monkeypatch.setattr(reading, "CROWD_S", 0.0)
-    monkeypatch.setattr(reading, "CROWD_S_MAX", 0.0)
+        monkeypatch.setattr(reader, name, LONG_S)
+    monkeypatch.setattr(reader, "CROWD_S", 0.0)
+    monkeypatch.setattr(reader, "CROWD_S_MAX", 0.0)
 
 
 @pytest.fixture
@@ -66,13 +66,13 @@ def client(fake: Fake, make_client: MakeClient) -> Client:
     return make_client(fake, lease=LONG_S)
 
 
-def role_of(client: Client) -> reading.ReadRole:
+def role_of(client: Client) -> reader.ReadRole:
     link = client._service.dialer.link
     assert link is not None
     return link.role
 
 
-def leave_to_callers(client: Client, lock: Target) -> reading.ReadRole:
+def leave_to_callers(client: Client, lock: Target) -> reader.ReadRole:
     """Makes calls until the service thread lingers."""
 
     def lingers() -> bool:
@@ -120,7 +120,7 @@ def test_who_was_served_by_the_service_thread_in_between_does_not_wait_at_the_so
     """The answer came just before the caller took the role: it is there, and so is a wake-up that nobody needs."""
     lock = target()
     role = leave_to_callers(client, lock)
-    real = reading.read_own
+    real = reader.read_own
 
     def late(link: Link, call: Any, *more: Any) -> bool:
         if call.operation == "late":
@@ -130,7 +130,7 @@ def test_who_was_served_by_the_service_thread_in_between_does_not_wait_at_the_so
             until(lambda: call.settled)
         return real(link, call, *more)
 
-    monkeypatch.setattr(reading, "read_own", late)
+    monkeypatch.setattr(reader, "read_own", late)
     assert client.call(lock, "late", (1,), READ).value == (1,)
     assert client.call(lock, "echo", (2,), READ).value == (2,)
 
@@ -146,7 +146,7 @@ def test_a_timed_wait_with_the_role_ends_with_the_verdict(fake: Fake, client: Cl
 def test_who_waits_for_long_leaves_the_role_to_the_service_thread(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "READ_S", 0.01)
+    monkeypatch.setattr(reader, "READ_S", 0.01)
     fake.state.lock("orders").holder = (1, 1, 1)
     role = leave_to_callers(client, target("orders"))
     caller = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
@@ -200,7 +200,7 @@ def test_a_status_of_ones_own_call_that_means_nothing_ends_the_connection(fake: 
         if call.operation != "odd" or fake.connections > connections:
             return False
         for peer in fake._peers.values():
-            peer.say(Reply(call.lane, call.number, 77, None))
+            peer.say(Reply(call.call_slot, call.number, 77, None))
         return True
 
     fake.on_call = nonsense
@@ -239,8 +239,8 @@ def test_who_leaves_while_others_wait_sees_to_it_that_somebody_reads(fake: Fake,
 
 def test_the_service_thread_keeps_the_role_from_a_crowd(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """To hand it over costs a wake-up; so it is not tried again soon."""
-    monkeypatch.setattr(reading, "CROWD_S", LONG_S)
-    monkeypatch.setattr(reading, "CROWD_S_MAX", LONG_S)
+    monkeypatch.setattr(reader, "CROWD_S", LONG_S)
+    monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
     lock = target()
     role = leave_to_callers(client, lock)
     client._service._keeper.crowd(client._clock())
@@ -262,8 +262,8 @@ def test_a_thread_that_never_comes_back_from_its_turn_stops_nobody_else(
     taken = threading.Thread(target=lambda: role.lock.acquire(blocking=False))
     taken.start()
     taken.join()
-    monkeypatch.setattr(reading, "STUCK_S", 0.2)
-    monkeypatch.setattr(reading, "LINGER_S", 0.05)
+    monkeypatch.setattr(reader, "STUCK_S", 0.2)
+    monkeypatch.setattr(reader, "LINGER_S", 0.05)
     client._service.wake()
     assert client.call(lock, "echo", (1,), READ).value == (1,)
     assert client._service.dialer.link is not link
@@ -307,7 +307,7 @@ def test_a_handler_may_call_while_its_thread_reads(fake: Fake, client: Client, o
     connections = fake.connections
     poker = poke(lambda: fake.state.things["orders"].waiting and role.reader is not None)
     # With its own time it comes back to look; what wakes it at once is at its lock.
-    reading.READ_S = 0.5
+    reader.READ_S = 0.5
     assert client.call(lock, "acquire", (True, 1), ACQUIRE).value == 1
     poker.join()
     assert inside == [(1,), (2,)]
@@ -348,7 +348,7 @@ def test_a_handler_whose_call_meets_the_write_of_another_thread_does_not_wait_fo
     assert link is not None
     writing, thread = threading.Event(), threading.Thread(target=write)
     poker = poke(lambda: fake.state.things["orders"].waiting and role.reader is not None)
-    reading.READ_S = 0.5
+    reader.READ_S = 0.5
     assert client.call(lock, "acquire", (True, 1), ACQUIRE).value == 1
     poker.join()
     thread.join()
@@ -451,7 +451,7 @@ class Pair:
 
     def _answer(self) -> None:
         calls = [self.asked[name] for name in self._order if name in self.asked]
-        data = b"".join(frame(encode(Reply(call.lane, call.number, Status.OK, call.operation))) for call in calls)
+        data = b"".join(frame(encode(Reply(call.call_slot, call.number, Status.OK, call.operation))) for call in calls)
         for peer in self._fake._peers.values():
             if peer.session:
                 with contextlib.suppress(OSError):
@@ -486,7 +486,7 @@ def test_an_interrupt_at_any_line_of_a_turn_leaves_the_other_caller_its_answer(
         assert answer in {"second", ()}, place
         other.join()
         if place:
-            in_turns += "reading.py" in place
+            in_turns += "reader.py" in place
             step += 1
         elif in_turns > 20:
             break  # else the service thread was awake from the step before, and read
@@ -496,8 +496,8 @@ def test_an_interrupt_at_any_line_of_a_turn_leaves_the_other_caller_its_answer(
 def test_a_call_inside_any_line_of_a_turn_is_answered(fake: Fake, make_client: MakeClient) -> None:
     """As a signal handler or a finalizer may make it; the outer one is answered, too."""
     client, lock = make_client(fake, lease=LONG_S), target()
-    reading.READ_S = 0.5
-    file = dthreading.connection.reading.__file__
+    reader.READ_S = 0.5
+    file = dthreading.connection.reader.__file__
     step = 1
     for _ in range(400):
         leave_to_callers(client, lock)
@@ -529,9 +529,9 @@ def called_at(step: int, inner: Callable[[], Any], file: str, client: Client, lo
 @pytest.mark.parametrize("waiting", [0, 1, 2])
 def test_a_reader_that_never_comes_back_ends_its_connection(monkeypatch: pytest.MonkeyPatch, waiting: int) -> None:
     """Whoever waits for its answers, too, would wait for ever; one that takes its turns is left alone."""
-    monkeypatch.setattr(reading, "LINGER_S", 0.05)
-    monkeypatch.setattr(reading, "STUCK_S", 1.0)
-    keeper, session = reading.Keeper(), SimpleNamespace(in_flight=lambda: waiting)
+    monkeypatch.setattr(reader, "LINGER_S", 0.05)
+    monkeypatch.setattr(reader, "STUCK_S", 1.0)
+    keeper, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
     role = SimpleNamespace(ours=False, turns=1, take=lambda: False)
     link: Any = SimpleNamespace(role=role, broken=None)
     for looks in range(40):

@@ -17,7 +17,7 @@ import pytest
 
 from dthreading.config import Settings
 from dthreading.connection import name_servers, resolve
-from dthreading.connection.finding import Finder
+from dthreading.connection.discovery import Finder
 from dthreading.connection.name_servers import NameServers, Service
 from dthreading.connection.resolve import Endpoint
 from dthreading.errors import GroupUnreachable, NotAuthenticated
@@ -391,7 +391,7 @@ def test_a_secret_that_no_descriptor_is_left_for_is_no_wrong_secret(
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     with monkeypatch.context() as patch:
-        patch.setattr("dthreading.connection.proving.load_keys", read)
+        patch.setattr("dthreading.connection.client_credentials.load_keys", read)
         with pytest.raises(GroupUnreachable, match="Too many open files"):
             finder.next(0.0)
     finder.failed(0.0)

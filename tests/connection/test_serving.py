@@ -7,8 +7,8 @@ import threading
 
 import pytest
 
-from dthreading.connection import serving
-from dthreading.connection.serving import Served
+from dthreading.connection import service_thread
+from dthreading.connection.service_thread import Served
 
 
 class Turns(Served):
@@ -27,7 +27,7 @@ class Interrupted(threading.Thread):
 
 
 def test_a_thread_whose_starter_was_interrupted_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "Thread", Interrupted)
+    monkeypatch.setattr(service_thread, "Thread", Interrupted)
     served = Turns(1.0, threaded=True)
     with pytest.raises(KeyboardInterrupt):
         served.start()

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from dthreading import asyncio
-from dthreading.connection import loops, runtime
+from dthreading.connection import event_loops, runtime
 from dthreading.errors import DThreadingError
 from dthreading.session.calls import WAIT_BARRIER
 
@@ -26,7 +26,7 @@ async def upgraded() -> None:
     meet = asyncio.Barrier(1, name="upgraded")._question("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
-            await loops.ask(meet)
+            await event_loops.ask(meet)
             return
         await asyncio.sleep(0.01)
 

@@ -7,7 +7,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio
-from dthreading.connection.threads import stands
+from dthreading.connection.thread_ids import stands
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Where
 

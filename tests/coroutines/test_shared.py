@@ -10,7 +10,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading import asyncio
-from dthreading.connection import reporting
+from dthreading.connection import session_events
 
 by_its_place = asyncio.Lock()
 
@@ -233,8 +233,8 @@ async def test_each_task_says_done_of_its_own_item(group):
 async def test_a_session_is_at_stake_while_a_task_holds_something(group):
     """Its loss is worth a warning then."""
     async with asyncio.Lock(name="lock"):
-        assert any(holds(group.own.session) for holds in reporting.holders)
-    assert not any(holds(group.own.session) for holds in reporting.holders)
+        assert any(holds(group.own.session) for holds in session_events.holders)
+    assert not any(holds(group.own.session) for holds in session_events.holders)
 
 
 async def test_too_many_are_heard_of_at_once():

@@ -19,7 +19,7 @@ from typing import Any, Self
 import psycopg
 
 from dthreading.testing.groups.group import until
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 from tests.server.cluster import ROOT, Cluster
 
 NOBODY = 65534
@@ -40,7 +40,7 @@ def programs() -> Path | None:
 class Instance:
     """One data directory, which has its socket, too, and its postmaster or none."""
 
-    def __init__(self, keeper: Keeper, name: str) -> None:
+    def __init__(self, keeper: Reaper, name: str) -> None:
         self.name, self.data, self._keeper = name, keeper.folder / name, keeper
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -100,7 +100,7 @@ class Postgres:
     """A primary, and a place for its standby. `durable`: its commits wait for the disk."""
 
     def __init__(self, *, durable: bool = False) -> None:
-        self._keeper = Keeper()
+        self._keeper = Reaper()
         if os.getuid() == 0:
             os.chown(self._keeper.folder, NOBODY, NOBODY)
         self.primary, self.standby = Instance(self._keeper, "one"), Instance(self._keeper, "two")

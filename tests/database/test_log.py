@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from replicas.database.log import BATCH_ENTRIES, DatabaseLog
-from replicas.database.messages import Append, Doubt, Lost, Read, Save
+from replicas.database.database_log import BATCH_ENTRIES, DatabaseLog
+from replicas.database.requests import Append, Doubt, Lost, Read, Save
 from replicas.paxos.types import Configuration, EntryKind, Role, Timing
 from replicas.storage import SnapshotHeader
 from tests.sim.database import Database, Rows

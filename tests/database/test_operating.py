@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.groups import descends
-from replicas.daemon.database import keeping
+from dthreading.wire.group_ids import descends
+from replicas.daemon.database import saved_states
 from replicas.daemon.database.tables import FORMAT, Tables
 from replicas.daemon.exits import CannotGoOn
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.types import Configuration
 from tests.database.fire import DatabaseFire
 from tests.database.postgres import Postgres, Servers
@@ -256,7 +256,7 @@ def test_the_group_goes_on_to_the_newest_machine_version_once_all_servers_know_i
     postgres: Postgres, program: Start
 ) -> None:
     older = Limits(machine_version=MACHINE_VERSION - 1).to_settings()
-    keeping.restore(postgres.url, Machine(Configuration("former", 1, (), older)), "former", 0)
+    saved_states.restore(postgres.url, Machine(Configuration("former", 1, (), older)), "former", 0)
     upgraded = f"all members know machine version {MACHINE_VERSION}"
     with postgres.primary.connect() as old:
         old.execute("SET application_name = old")

@@ -10,7 +10,7 @@ from operator import add
 from typing import Any
 
 from dthreading.wire import messages as wire
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects import KINDS
 from replicas.objects.barrier import ACTING, BROKEN, Barrier
@@ -46,7 +46,7 @@ class Chaos:
         self.moves = moves
         self._takers = random.Random(seed)
         self.objects = OBJECTS
-        self.lanes = 6
+        self.call_slots = 6
         self.lifetimes: tuple[int, ...] = (0, 0, 1, 2)
         self.machine = Machine()
         self.log: list[Entry] = []
@@ -58,7 +58,7 @@ class Chaos:
     def entries(self, count: int) -> Iterator[Entry]:
         yield self._add(encode_ballot(Ballot(1, 1)), EntryKind.LEADS)
         while len(self.log) < count:
-            yield self._add(commands.codec.encode(self._command()))
+            yield self._add(log_commands.codec.encode(self._command()))
             if self.random.random() < 0.01:
                 self.round += 1
                 yield self._add(encode_ballot(Ballot(self.round, 1)), EntryKind.LEADS)
@@ -86,7 +86,7 @@ class Chaos:
             idle = list(self.machine.idle_namespaces.items())
             if idle:
                 namespace, epoch = self.random.choice(idle)
-                return commands.Reset(namespace, epoch, self.round, 1)
+                return log_commands.Reset(namespace, epoch, self.round, 1)
             return wire.Resume(session.id, session.nonce)
         if chance < 0.16 or not session.handles:
             kind, name, arguments = self.random.choice(self.objects)
@@ -97,34 +97,34 @@ class Chaos:
         if chance < 0.28 and self.calls:
             return self.random.choice(self.calls[-40:])
         if chance < 0.42:
-            lane = self.random.randrange(self.lanes)
-            number = self.numbers.get((session.id, lane), 0) + self.random.choice([0, 0, 0, 1, -1])
-            self.numbers[session.id, lane] = max(number, self.numbers.get((session.id, lane), 0))
-            return wire.Withdraw(session.id, lane, number, self.random.random() < 0.5)
+            call_slot = self.random.randrange(self.call_slots)
+            number = self.numbers.get((session.id, call_slot), 0) + self.random.choice([0, 0, 0, 1, -1])
+            self.numbers[session.id, call_slot] = max(number, self.numbers.get((session.id, call_slot), 0))
+            return wire.Withdraw(session.id, call_slot, number, self.random.random() < 0.5)
         if chance < 0.46:
-            lane = self.random.randrange(self.lanes)
-            return wire.Acknowledge(session.id, ((lane, self.numbers.get((session.id, lane), 0)),))
+            call_slot = self.random.randrange(self.call_slots)
+            return wire.Acknowledge(session.id, ((call_slot, self.numbers.get((session.id, call_slot), 0)),))
         if chance < 0.463:
-            return commands.Delete("n", self.random.choice(OBJECTS)[1])
+            return log_commands.Delete("n", self.random.choice(OBJECTS)[1])
         if self.moves and chance < 0.47:
-            return commands.Move("n", self.random.choice(OBJECTS)[1], "m")
+            return log_commands.Move("n", self.random.choice(OBJECTS)[1], "m")
         return self._call(session.id)
 
     def _end(self, session: int, epoch: int) -> object:
         if self.random.random() < 0.5:
             return wire.Close(session)
-        return commands.Expire(session, epoch - self.random.choice([0, 0, 1]), self.round, 1)
+        return log_commands.Expire(session, epoch - self.random.choice([0, 0, 1]), self.round, 1)
 
     def _call(self, session: int) -> wire.Call:
         handles = self.machine.sessions[session].handles
         handle = self.random.choice(list(handles))
         meaning = handles[handle]
         operation = self.operation(getattr(meaning, "kind", "Lock"))
-        lane = self.random.randrange(self.lanes)
-        number = self.numbers.get((session, lane), 0) + self.random.choice([1, 1, 1, 3])
-        self.numbers[session, lane] = number
+        call_slot = self.random.randrange(self.call_slots)
+        number = self.numbers.get((session, call_slot), 0) + self.random.choice([1, 1, 1, 3])
+        self.numbers[session, call_slot] = number
         arguments = self._arguments(session, meaning, operation)
-        call = wire.Call(session, lane, number, handle, operation, arguments, self.random.random() < 0.5)
+        call = wire.Call(session, call_slot, number, handle, operation, arguments, self.random.random() < 0.5)
         self.calls.append(call)
         return call
 
@@ -222,22 +222,24 @@ def check(machine: Machine) -> None:
         for queue in known.queues:
             for waiter in queue:
                 assert waiter.queue is queue
-                assert (waiter.session, waiter.lane) not in standing, "a waiter stands in exactly one queue"
-                standing[waiter.session, waiter.lane] = waiter
+                assert (waiter.session, waiter.call_slot) not in standing, "a waiter stands in exactly one queue"
+                standing[waiter.session, waiter.call_slot] = waiter
         for holder in known.holders():
             assert known.number in machine.sessions[holder].stakes, "a holder's session is alive and will tell its end"
         _check_object(known)
     waits = {
-        (session.id, lane): waiter for session in machine.sessions.values() for lane, waiter in session.waits.items()
+        (session.id, call_slot): waiter
+        for session in machine.sessions.values()
+        for call_slot, waiter in session.waits.items()
     }
     assert waits == standing
     attached = dict.fromkeys((known.number for known in objects.values()), 0)
     for session in machine.sessions.values():
-        for lane, waiter in session.waits.items():
-            assert session.lanes[lane].waiter is waiter
-            assert session.lanes[lane].reply is None
-        for number, lane_ in session.lanes.items():
-            assert (lane_.waiter is not None) == (number in session.waits)
+        for call_slot, waiter in session.waits.items():
+            assert session.call_slots[call_slot].waiter is waiter
+            assert session.call_slots[call_slot].reply is None
+        for number, call_slot_ in session.call_slots.items():
+            assert (call_slot_.waiter is not None) == (number in session.waits)
         for holding in session.stakes.values():
             assert session.id in holding.holders()
             assert objects[holding.namespace, holding.name] is holding
@@ -276,7 +278,7 @@ def _check_object(known: object) -> None:
                 assert known.available <= known.arguments[0]
         case Barrier():
             assert (known.runner is not None) == (known.phase == ACTING)
-            assert known.phase == ACTING or not known.entrance
+            assert known.phase == ACTING or not known.gatekeeper
             assert known.phase == ACTING or not known.doomed
             assert known.phase != BROKEN or not known.arrived
             assert len(known.arrived) < known.parties

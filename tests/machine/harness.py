@@ -9,7 +9,7 @@ from typing import Any
 from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Reply, Status
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 
@@ -48,7 +48,7 @@ class Bench:
         return self.last
 
     def do(self, command: Any) -> Effects:
-        return self.apply(commands.codec.encode(command))
+        return self.apply(log_commands.codec.encode(command))
 
     def leads(self, round: int = 1, replica: int = 1) -> None:
         self.apply(encode_ballot(Ballot(round, replica)), EntryKind.LEADS)
@@ -61,20 +61,20 @@ class Bench:
 
     def expire(self, client: Client) -> Effects:
         known = self.machine.sessions[client.id]
-        return self.do(commands.Expire(client.id, known.epoch, *self.machine.ballot_in_force))
+        return self.do(log_commands.Expire(client.id, known.epoch, *self.machine.ballot_in_force))
 
     def object(self, name: str, namespace: str = "n") -> Any:
         return self.machine.registry.objects.get((namespace, name))
 
 
 class Client:
-    """One session. `call` uses a new lane each time unless it is told one, and returns the answer or PARKED."""
+    """One session. `call` uses a new call slot each time unless it is told one, and returns the answer or PARKED."""
 
     def __init__(self, bench: Bench, session: int, nonce: bytes) -> None:
         self.bench = bench
         self.id = session
         self.nonce = nonce
-        self.lanes = itertools.count(100)
+        self.call_slots = itertools.count(100)
         self.handles = itertools.count(1)
         self.numbers: dict[int, int] = {}
         self.last: tuple[int, int] = (0, 0)
@@ -87,12 +87,14 @@ class Client:
         self.bench.do(wire.Attach(self.id, handle, namespace, name, kind, arguments, int(lifetime), create))
         return Handle(self, handle)
 
-    def call(self, handle: int, operation: str, *arguments: Any, lane: int | None = None, tell: bool = False) -> Any:
-        lane = next(self.lanes) if lane is None else lane
-        number = self.numbers[lane] = self.numbers.get(lane, 0) + 1
-        self.last = (lane, number)
-        self.bench.do(wire.Call(self.id, lane, number, handle, operation, arguments, tell))
-        return self.outcome((lane, number))
+    def call(
+        self, handle: int, operation: str, *arguments: Any, call_slot: int | None = None, tell: bool = False
+    ) -> Any:
+        call_slot = next(self.call_slots) if call_slot is None else call_slot
+        number = self.numbers[call_slot] = self.numbers.get(call_slot, 0) + 1
+        self.last = (call_slot, number)
+        self.bench.do(wire.Call(self.id, call_slot, number, handle, operation, arguments, tell))
+        return self.outcome((call_slot, number))
 
     def again(self, handle: int, operation: str, *arguments: Any, call: tuple[int, int]) -> list[Any]:
         """A copy of a call; what is said to it."""
@@ -117,7 +119,7 @@ class Client:
     def outcome(self, call: tuple[int, int]) -> Any:
         """The answer that came to a call, raised if it is an error; PARKED when none did."""
         for message in reversed(self.heard):
-            if isinstance(message, Reply) and (message.lane, message.number) == call:
+            if isinstance(message, Reply) and (message.call_slot, message.number) == call:
                 if message.status == Status.ERROR:
                     raise from_wire(*message.value)
                 if message.status == Status.OK:
@@ -153,8 +155,8 @@ class Pending:
 
     @property
     def waits(self) -> bool:
-        lane = self.client.bench.machine.sessions[self.client.id].lanes[self.call[0]]
-        return lane.number == self.call[1] and lane.waiter is not None
+        call_slot = self.client.bench.machine.sessions[self.client.id].call_slots[self.call[0]]
+        return call_slot.number == self.call[1] and call_slot.waiter is not None
 
     def outcome(self) -> Any:
         return self.client.outcome(self.call)

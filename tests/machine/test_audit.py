@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PIECE, Inventory, Round, digests
 from replicas.machine.core import Machine
 from tests.machine.chaos import Chaos
@@ -19,7 +19,7 @@ from tests.tracing import times_dearer
 
 def whole(machine: Machine) -> dict[int, bytes]:
     """The digests of everything."""
-    audit = commands.Audit(
+    audit = log_commands.Audit(
         tuple((id, tuple(session.handles)) for id, session in machine.sessions.items()),
         tuple(machine.registry.numbers),
     )
@@ -73,7 +73,7 @@ def rotten(bench: Bench) -> dict[str, Any]:
         "a name": lambda: setattr(held, "name", "lick"),
         "attachments": lambda: setattr(held, "attached", 9),
         "a lease's epoch": lambda: setattr(machine.sessions[bob.id], "epoch", 9),
-        "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].lanes.values())), "number", 77),
+        "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].call_slots.values())), "number", 77),
         "what a handle means": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
         "a stake": machine.sessions[ann.id].stakes.clear,
         "users of a namespace": lambda: setattr(machine.registry.namespaces["n"], "sessions", 1),
@@ -139,7 +139,7 @@ def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
     bench = Bench()
     crowd = bench.open("crowd")
     for number in range(3 * PIECE):
-        crowd.attach("Lock", f"l{number}").acquire(True, 1, lane=1)
+        crowd.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
     for number in range(2 * PIECE):
         bench.open(f"client {number}")
     machine = bench.machine
@@ -155,7 +155,7 @@ def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
         inventory = Inventory(machine, audit)
         while not inventory.step(1 << 16):
             pass
-        bench.do(commands.Delete("n", f"l{len(seen)}"))
+        bench.do(log_commands.Delete("n", f"l{len(seen)}"))
     assert seen >= set(machine.registry.numbers) | {-id for id in machine.sessions}
     assert handles == set(machine.sessions[crowd.id].handles)
     assert bench.do(round.next(machine)).audit is not None
@@ -168,7 +168,7 @@ def test_an_audit_costs_the_same_however_much_there_is() -> None:
         bench = Bench()
         ann = bench.open()
         for number in range(count):
-            ann.attach("Lock", f"l{number}").acquire(True, 1, lane=1)
+            ann.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
         round = Round()
         round.next(bench.machine)
 

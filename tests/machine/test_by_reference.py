@@ -22,11 +22,11 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
 from replicas.objects import KINDS
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Configuration, Entry, EntryKind
 from tests.machine.chaos import OBJECTS, Chaos, check
 from tests.sim.checkers.judging import judged
@@ -91,7 +91,7 @@ class Users(Chaos):
         super().__init__(seed)
         if scene := (*SCENES, ())[seed % (len(SCENES) + 1)]:
             self.objects = [known for known in OBJECTS if known[1] in scene]
-        self.lanes = self.random.choice((4, 10, 20))
+        self.call_slots = self.random.choice((4, 10, 20))
         self.lifetimes = self.random.choice(LIFETIMES)
         self.reference = Reference()
         self.seen: Counter[str] = Counter()
@@ -113,34 +113,34 @@ class Users(Chaos):
         if chance < EVERYBODY_LEAVES:
             self._leaving = list(self.machine.sessions)
         elif self._were_idle and chance < (0.3 if idle else LATE_RESET):
-            return commands.Reset(*self.random.choice(self._were_idle), self.round, 1)
+            return log_commands.Reset(*self.random.choice(self._were_idle), self.round, 1)
         elif self._words and chance < (0.8 if idle else COPY):
             return self.random.choice(self._words)
         elif chance < POINTED and (pointed := self._pointed()) is not None:
             return pointed
         while True:
             command = super()._command()
-            if not isinstance(command, commands.Delete):
+            if not isinstance(command, log_commands.Delete):
                 self._words.append(command)
                 return command
 
     def _pointed(self) -> object | None:
         """To somebody who waits, or whose answer may not have arrived, something happens."""
-        lanes = [
-            (id, index, lane)
+        call_slots = [
+            (id, index, call_slot)
             for id, session in self.reference.sessions.items()
-            for index, lane in session.lanes.items()
-            if lane.waiting is not None or lane.handed_by is not None
+            for index, call_slot in session.call_slots.items()
+            if call_slot.waiting is not None or call_slot.handed_by is not None
         ]
-        if not lanes:
+        if not call_slots:
             return None
-        id, index, lane = self.random.choice(lanes)
-        where = lane.waiting.owner if lane.waiting is not None else lane.handed_by
+        id, index, call_slot = self.random.choice(call_slots)
+        where = call_slot.waiting.owner if call_slot.waiting is not None else call_slot.handed_by
         handles = [handle for handle, meant in self.reference.sessions[id].handles.items() if meant is where]
         chance = self.random.random()
         if chance < 0.2 and handles:
             return wire.Detach(id, handles[0])
-        return wire.Close(id) if chance < 0.27 else wire.Withdraw(id, index, lane.number, chance < 0.7)
+        return wire.Close(id) if chance < 0.27 else wire.Withdraw(id, index, call_slot.number, chance < 0.7)
 
     def operation(self, kind: str) -> str:
         """Often what makes others wait or go on, and seldom what ends it all."""
@@ -165,7 +165,7 @@ class Users(Chaos):
     def applied(self, entry: Entry, effects: Effects) -> None:
         assert not effects.faults, effects.faults
         reference = self.reference
-        command: Any = commands.codec.decode(entry.value) if entry.kind == EntryKind.COMMAND else None
+        command: Any = log_commands.codec.decode(entry.value) if entry.kind == EntryKind.COMMAND else None
         judged(reference, entry, command, effects)
         case = f"slot {entry.slot} is {command}"
         objects = self.machine.registry.objects
@@ -210,12 +210,12 @@ class Crowd(Users):
         super().__init__(seed)
         alone = [known for known in OBJECTS if known[0] != "Condition"]
         self.objects = [alone[seed % len(alone)]]
-        self.lanes = self.random.choice((2, 4, 8))
+        self.call_slots = self.random.choice((2, 4, 8))
         self.lifetimes = self.random.choice(((2,), (1, 2), (0, 2)))
 
     def _command(self) -> object:
         command = super()._command()
-        if isinstance(command, commands.Expire | commands.Reset) and self.random.random() < 0.2:
+        if isinstance(command, log_commands.Expire | log_commands.Reset) and self.random.random() < 0.2:
             return command._replace(replica=2)
         return command
 
@@ -247,7 +247,7 @@ class Deleted(Users):
         if chance < (DELETED_CROSSED if elsewhere and len(standing) > 2 else DELETED) and standing:
             owner = self.random.choice(elsewhere or standing).owner
             name = owner.arguments[1] if elsewhere and self.random.random() < 0.7 else owner.key[1]
-            return commands.Delete("n", name)
+            return log_commands.Delete("n", name)
         if chance < 0.5:
             # Or there would soon be nothing but handles that mean nothing.
             for id, session in self.reference.sessions.items():
@@ -267,14 +267,16 @@ class Deleted(Users):
             id, thread = lock.holder
             session = self.reference.sessions[id]
             handles = {meant: handle for handle, meant in session.handles.items()}
-            free = [lane for lane in range(self.lanes) if lane not in session.waits]
+            free = [call_slot for call_slot in range(self.call_slots) if call_slot not in session.waits]
             if model in handles and lock in handles and free and self.random.random() < 0.7:
-                lane = self.random.choice(free)
-                number = self.numbers[id, lane] = self.numbers.get((id, lane), 0) + 1
+                call_slot = self.random.choice(free)
+                number = self.numbers[id, call_slot] = self.numbers.get((id, call_slot), 0) + 1
                 where = (handles[lock], thread)
                 notifies = self.random.random() < 0.4
                 operation, arguments = ("notify", (*where, 1, None)) if notifies else ("wait", (*where, None))
-                call = wire.Call(id, lane, number, handles[model], operation, arguments, self.random.random() < 0.5)
+                call = wire.Call(
+                    id, call_slot, number, handles[model], operation, arguments, self.random.random() < 0.5
+                )
                 self.calls.append(call)
                 return call
         return None
@@ -341,7 +343,7 @@ def test_the_logs_reach_what_is_rare_in_simulated_worlds() -> None:
             pass
         seen += users.seen
     wanted = {
-        "went through a snapshot", "automatic object put back", "copy of a call", "answered from the lane",
+        "went through a snapshot", "automatic object put back", "copy of a call", "answered from the call slot",
         "session ended while it waited", "session ended while it held", "withdrawn before it was seen",
         "withdrawn while it waited", "given up while it waited", "withdrawn after it was granted",
         "given back after it was granted",

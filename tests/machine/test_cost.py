@@ -16,7 +16,7 @@ from tests.tracing import times_dearer
 
 def pair(client: Client, handle: Any) -> Callable[[], None]:
     def run() -> None:
-        handle.release(handle.acquire(True, 1, lane=0), lane=0)
+        handle.release(handle.acquire(True, 1, call_slot=0), call_slot=0)
 
     return run
 
@@ -25,7 +25,7 @@ def test_a_thousand_locks() -> None:
     def pair_among(others: int) -> Callable[[], None]:
         ann = Bench().open()
         for number in range(others):
-            ann.attach("Lock", f"l{number}").acquire(True, 1, lane=1)
+            ann.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
         return pair(ann, ann.attach("Lock", "last"))
 
     assert times_dearer(pair_among, few=0, many=1000) <= 1.2
@@ -120,7 +120,7 @@ def test_a_slice_of_a_snapshot_is_small() -> None:
     sizes = []
     while chunk := writer.step(4096):
         sizes.append(len(chunk))
-        queue.get(True, lane=0)
+        queue.get(True, call_slot=0)
     assert max(sizes) < 3 * 4096
     assert len(sizes) > 100
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()

@@ -13,11 +13,11 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Caller, Host, Refused, Replicated, operation
-from replicas.objects.waiting import Waiter, WaitQueue
+from replicas.objects.wait_queue import Waiter, WaitQueue
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.machine.harness import Bench, Client, Handle
 
@@ -63,11 +63,11 @@ class Glass(Replicated):
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
         self._break("abandoned")
 
-    def undo(self, operation: str, session: int, lane: int, answer: Any) -> None:
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         self._break("undo")
         assert (operation, answer) == ("take", 7)
 
-    def acknowledged(self, session: int, lane: int) -> None:
+    def acknowledged(self, session: int, call_slot: int) -> None:
         self._break("acknowledged")
 
     def session_ended(self, session: int) -> None:
@@ -183,7 +183,7 @@ def test_hooks_may_break_too(bench: LoudBench, ann: Client, bob: Client, where: 
     bob.close()
     ann.close()
     assert bench.object("g").fault is not None  # for people to see, until somebody deletes it
-    bench.do(commands.Delete("n", "g"))
+    bench.do(log_commands.Delete("n", "g"))
     assert not bench.machine.registry.objects
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 

@@ -7,7 +7,7 @@ import pytest
 
 from replicas.machine.core import Machine
 from replicas.objects import stores
-from replicas.objects.limits import Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
 from tests.machine.harness import Bench, Client
 

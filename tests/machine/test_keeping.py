@@ -7,9 +7,9 @@ import pytest
 
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Call, Recall
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.machine.harness import Bench, Client
 
 TOKEN = 77
@@ -94,5 +94,5 @@ def test_an_undone_keep_frees_it(ann: Client) -> None:
 
 def test_the_keeper_of_a_deleted_lock_is_told(bench: Bench, ann: Client) -> None:
     ann.attach("Lock", "a").keep(TOKEN)
-    bench.do(commands.Delete("n", "a"))
+    bench.do(log_commands.Delete("n", "a"))
     assert Recall(TOKEN) in ann.heard

@@ -42,19 +42,19 @@ def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_notifies_that_many_have_not_heard_of_are_restored(
     bench: Bench, ann: Client, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """A session may have more lanes than a record's array may have elements, and so may a group have sessions."""
+    """A session may have more call slots than a record's array may have elements, and so may a group have sessions."""
     with_small_records(monkeypatch)
     lock = ann.attach("Lock", "l")
     condition = ann.attach("Condition", "c", "n", "l", "Lock")
-    for lane in range(size):
-        lock.acquire(True, 1, lane=lane)
-        condition.wait(lock.number, 1, None, lane=lane)
-    lock.acquire(True, 1, lane=size)
-    condition.notify(lock.number, 1, -1, None, lane=size)
+    for call_slot in range(size):
+        lock.acquire(True, 1, call_slot=call_slot)
+        condition.wait(lock.number, 1, None, call_slot=call_slot)
+    lock.acquire(True, 1, call_slot=size)
+    condition.notify(lock.number, 1, -1, None, call_slot=size)
     for _ in range(size + 1):
-        lock.release(None, lane=size)
+        lock.release(None, call_slot=size)
     unheard = bench.object("c").unheard
-    assert [len(lanes) for lanes in unheard.values()] == [size]
+    assert [len(call_slots) for call_slots in unheard.values()] == [size]
     restored = Machine.restore([bench.machine.dump()])
     assert restored.registry.objects["n", "c"].unheard == unheard  # type: ignore[attr-defined]
     assert restored.dump() == bench.machine.dump()
@@ -68,12 +68,12 @@ def test_notifies_that_many_sessions_have_not_heard_of_are_restored(
     locks = [client.attach("Lock", "l") for client in clients]
     conditions = [client.attach("Condition", "c", "n", "l", "Lock") for client in clients]
     for client, lock, condition in zip(clients, locks, conditions, strict=True):
-        lock.acquire(True, 1, lane=1)
-        condition.wait(lock.number, 1, None, lane=1)
-    locks[0].acquire(True, 1, lane=2)
-    conditions[0].notify(locks[0].number, 1, -1, None, lane=2)
+        lock.acquire(True, 1, call_slot=1)
+        condition.wait(lock.number, 1, None, call_slot=1)
+    locks[0].acquire(True, 1, call_slot=2)
+    conditions[0].notify(locks[0].number, 1, -1, None, call_slot=2)
     for _ in clients:
-        locks[0].release(None, lane=2)
+        locks[0].release(None, call_slot=2)
     unheard = bench.object("c").unheard
     assert len(unheard) == len(clients)
     restored = Machine.restore([bench.machine.dump()])

@@ -338,7 +338,7 @@ def test_a_notified_waiter_that_dies_hands_its_notify_on(bench: Bench, ann: Clie
             with pytest.raises(RuntimeError):
                 doomed.withdraw(undo=True)
         case _:
-            ann.call(dying.lock.number, "locked", lane=doomed.call[0])
+            ann.call(dying.lock.number, "locked", call_slot=doomed.call[0])
     boss.release()
     assert waiting.outcome()[0] is True
 
@@ -461,7 +461,7 @@ def test_a_notify_whose_answer_may_not_have_arrived_is_handed_on(bench: Bench, a
     assert other.lock.holder()[0] == bob.id
 
 
-@pytest.mark.parametrize("how", ["acknowledged", "its lane is used again"])
+@pytest.mark.parametrize("how", ["acknowledged", "its call slot is used again"])
 def test_a_notify_that_has_arrived_is_spent(bench: Bench, ann: Client, bob: Client, how: str) -> None:
     boss, first, other = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     first.acquire()
@@ -474,6 +474,6 @@ def test_a_notify_that_has_arrived_is_spent(bench: Bench, ann: Client, bob: Clie
     if how == "acknowledged":
         ann.acknowledge(waiting.call)
     else:
-        first.client.call(first.condition.number, "waiters", lane=waiting.call[0])
+        first.client.call(first.condition.number, "waiters", call_slot=waiting.call[0])
     bench.expire(ann)
     assert survivor.outcome() is PARKED

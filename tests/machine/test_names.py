@@ -11,9 +11,9 @@ from dthreading.errors import LimitExceeded, ObjectGone, ObjectMismatch, Protoco
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from replicas.machine import commands, refusals
+from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
-from replicas.objects.limits import Limits
+from replicas.objects.machine_limits import Limits
 from tests.machine.chaos import check
 from tests.machine.harness import PARKED, Bench, Client
 
@@ -113,8 +113,8 @@ def test_a_queue_is_initial_again_when_all_is_done(bench: Bench, ann: Client) ->
     queue, simple = ann.attach("Queue", "q", 0, False), ann.attach("SimpleQueue", "s")
     for one in (queue, simple):
         one.put(True, b"x")
-        one.get(True, lane=0)
-    queue.task_done(lane=0)
+        one.get(True, call_slot=0)
+    queue.task_done(call_slot=0)
     ann.close()
     assert not bench.machine.registry.objects
 
@@ -151,8 +151,8 @@ def test_private_objects_end_with_their_users(bench: Bench, ann: Client, bob: Cl
 def test_a_private_lock_may_be_dropped_while_held(bench: Bench, ann: Client) -> None:
     """Its holder let go of the proxy: nobody can ever ask for it again, and the session forgets it.
 
-    Whoever acquired it and has gone before the answer came hears that this is undone: its lane waits for that word, and
-    the grant, said once more, would not be it.
+    Whoever acquired it and has gone before the answer came hears that this is undone: its call slot waits for that
+    word, and the grant, said once more, would not be it.
     """
     lock = ann.attach("Lock", "p", lifetime=Lifetime.PRIVATE)
     lock.acquire(True, 1)
@@ -209,7 +209,7 @@ def test_a_name_outlives_a_place(bench: Bench, ann: Client, bob: Client) -> None
 
 def reset(bench: Bench, namespace: str = "n", epoch: int | None = None) -> None:
     known = bench.machine.idle_namespaces.get(namespace, 0) if epoch is None else epoch
-    bench.do(commands.Reset(namespace, known, *bench.machine.ballot_in_force))
+    bench.do(log_commands.Reset(namespace, known, *bench.machine.ballot_in_force))
 
 
 def test_automatic_objects_go_one_lease_after_the_last_session(bench: Bench, ann: Client, bob: Client) -> None:
@@ -238,7 +238,7 @@ def test_a_deposed_leaders_reset_is_ignored(bench: Bench, ann: Client) -> None:
     ann.close()
     epoch = bench.machine.idle_namespaces["n"]
     bench.leads(2, 2)
-    bench.do(commands.Reset("n", epoch, 1, 1))
+    bench.do(log_commands.Reset("n", epoch, 1, 1))
     assert bench.object("x") is not None
 
 
@@ -272,7 +272,7 @@ def test_delete(bench: Bench, ann: Client, bob: Client) -> None:
     lock = ann.attach("Lock", "x")
     fence = lock.acquire(True, 1)
     waiting = bob.attach("Lock", "x").parked("acquire", True, 1)
-    assert list(bench.do(commands.Delete("n", "x")).deleted) == [("n", "x", True)]
+    assert list(bench.do(log_commands.Delete("n", "x")).deleted) == [("n", "x", True)]
     with pytest.raises(ObjectGone):
         waiting.outcome()
     with pytest.raises(ObjectGone):
@@ -281,7 +281,7 @@ def test_delete(bench: Bench, ann: Client, bob: Client) -> None:
     lock.detach()
     ann.close()
     assert bench.object("x").owner == bob.id
-    assert list(bench.do(commands.Delete("n", "nothing")).deleted) == [("n", "nothing", False)]
+    assert list(bench.do(log_commands.Delete("n", "nothing")).deleted) == [("n", "nothing", False)]
 
 
 @pytest.mark.parametrize("doomed", ["l", "c"])
@@ -295,7 +295,7 @@ def test_delete_under_a_waiting_condition(bench: Bench, ann: Client, bob: Client
     locks[1].acquire(True, 1)
     if notified:
         conditions[1].notify(locks[1].number, 1, 1, None)
-    bench.do(commands.Delete("n", doomed))
+    bench.do(log_commands.Delete("n", doomed))
     if doomed == "l" and not notified:
         assert waiting.outcome() is PARKED
         bob.attach("RLock", "l").acquire(True, 1)  # another lock of that name is another lock
@@ -323,7 +323,7 @@ def test_delete_of_a_lock_with_a_notified_waiter(bench: Bench, ann: Client, bob:
         waiting.append(condition.parked("wait", lock.number, 1, None))
     locks[2].acquire(True, 1)
     conditions[2].notify(locks[2].number, 1, 1, None)
-    bench.do(commands.Delete("n", "l"))
+    bench.do(log_commands.Delete("n", "l"))
     for one in waiting:
         with pytest.raises(ObjectGone):
             one.outcome()
@@ -358,7 +358,7 @@ def test_a_copy_of_an_attachment_that_there_was_no_room_for_attaches_nothing(ben
 
 def test_what_is_said_by_name_is_measured_in_bytes() -> None:
     """So it is on the wire and in the memory of all replicas, whatever the alphabet."""
-    judge = refusals.objection
+    judge = prechecks.objection
     name, label = "\u00e4" * (NAME_BYTES_MAX // 2), "\u00e4" * (LABEL_BYTES_MAX // 2)
     assert judge(wire.Open(b"n", 1000, name, label)) is None
     assert judge(wire.Open(b"n", 1000, name, label + "x")) == "limit"
@@ -391,7 +391,7 @@ def test_a_name_that_has_moved(bench: Bench, ann: Client, bob: Client) -> None:
     full.acquire(True, 1)
     waiting = bob.attach("Lock", "l", namespace="script").parked("acquire", True, 1)
     for name in "q", "l":
-        bench.do(commands.Move("script", name, "project"))
+        bench.do(log_commands.Move("script", name, "project"))
     assert {namespace for namespace, _ in bench.machine.registry.objects} == {"project"}
     late = bob.attach("Lock", "l", namespace="project")
     assert late.locked()
@@ -400,7 +400,7 @@ def test_a_name_that_has_moved(bench: Bench, ann: Client, bob: Client) -> None:
     bench.machine = Machine.restore([bench.machine.dump()])
     assert bob.attach("Queue", "q", 0, False, namespace="project").qsize() == 1
     assert bob.attach("Queue", "q", 0, False, namespace="script").qsize() == 1
-    assert bench.do(commands.Delete("script", "q")).deleted[0][2]
+    assert bench.do(log_commands.Delete("script", "q")).deleted[0][2]
 
 
 def test_a_name_moves_only_where_there_is_none(bench: Bench, ann: Client) -> None:
@@ -411,10 +411,10 @@ def test_a_name_moves_only_where_there_is_none(bench: Bench, ann: Client) -> Non
     ann.attach("Semaphore", "s", 5, namespace="n", lifetime=Lifetime.AUTOMATIC).acquire(True, 1)
     before = {place: bench.object("s", place) for place in (*places, "n")}
     for place in *places, "n", "nowhere":
-        bench.do(commands.Move(place, "s", "project"))
-    bench.do(commands.Move("n", "s", "new"))
+        bench.do(log_commands.Move(place, "s", "project"))
+    bench.do(log_commands.Move("n", "s", "new"))
     assert {place: bench.object("s", place) for place in before} == before
-    bench.do(commands.Move("one", "s", "new"))
-    bench.do(commands.Move("new", "s", "newer"))
-    bench.do(commands.Move("newer", "s", "one"))  # in a circle
+    bench.do(log_commands.Move("one", "s", "new"))
+    bench.do(log_commands.Move("new", "s", "newer"))
+    bench.do(log_commands.Move("newer", "s", "one"))  # in a circle
     assert bench.machine.find("one", "s") is bench.object("s", "newer") is before["one"]

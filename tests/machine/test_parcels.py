@@ -13,7 +13,7 @@ from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.limits import PART_BYTES
 from dthreading.wire.vouchers import voucher_of
 from replicas.machine.core import Machine
-from replicas.objects.limits import Limits
+from replicas.objects.machine_limits import Limits
 from tests.machine.chaos import check
 from tests.machine.harness import Bench, Handle
 

@@ -125,7 +125,7 @@ def test_join_hears_of_lost_tasks(bench: Bench, ann: Client, bob: Client) -> Non
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b", "c")
     for _ in range(3):
-        other.get(True, lane=0)
+        other.get(True, call_slot=0)
     joining = queue.parked("join")
     bench.expire(bob)
     with pytest.raises(TasksLost) as caught:
@@ -138,7 +138,7 @@ def test_join_hears_of_lost_tasks(bench: Bench, ann: Client, bob: Client) -> Non
 def test_a_task_that_another_client_reported_done_is_not_lost(bench: Bench, ann: Client, bob: Client) -> None:
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b")
-    other.get(True, lane=0)
+    other.get(True, call_slot=0)
     bob.acknowledge(bob.last)
     queue.task_done()
     joining = queue.parked("join")
@@ -190,17 +190,17 @@ def test_what_was_handed_over_at_once_comes_back_before_its_equals(bench: Bench,
 
 @pytest.mark.parametrize("how", ["reuse", "acknowledge", "task_done"])
 def test_an_acknowledged_answer_is_the_clients_own(bench: Bench, ann: Client, bob: Client, how: str) -> None:
-    """By the lane's next call, by saying so, or by reporting the task done."""
+    """By the call slot's next call, by saying so, or by reporting the task done."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a")
-    other.get(True, lane=0)
+    other.get(True, call_slot=0)
     match how:
         case "reuse":
-            other.qsize(lane=0)
+            other.qsize(call_slot=0)
         case "acknowledge":
             bob.acknowledge(bob.last)
         case _:
-            other.task_done(lane=1)
+            other.task_done(call_slot=1)
     bench.expire(bob)
     assert drain(queue) == ""
     assert queue.state()[2] == 0
@@ -211,7 +211,7 @@ def test_redelivery(bench: Bench, ann: Client, bob: Client) -> None:
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b", "c")
     for thread in (1, 2, 3):
-        other.get(True, thread, lane=thread)
+        other.get(True, thread, call_slot=thread)
         bob.acknowledge(bob.last)
     other.task_done(2)
     joining = queue.parked("join")
@@ -250,21 +250,21 @@ def test_redelivery_leaves_out_what_others_reported_done(bench: Bench, ann: Clie
     """Which task it was nobody can say: the oldest is taken for it."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
-    other.get(True, 1, lane=0)
-    other.get(True, 1, lane=0)
+    other.get(True, 1, call_slot=0)
+    other.get(True, 1, call_slot=0)
     queue.task_done()
     bench.expire(bob)
     assert drain(queue) == "b"
 
 
-def test_undone_get_after_an_older_task_of_its_lane(ann: Client, bob: Client) -> None:
+def test_undone_get_after_an_older_task_of_its_call_slot(ann: Client, bob: Client) -> None:
     """That one is done, and says nothing of the item that nobody has received."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
-    queue.get(True, 7, lane=0)
-    queue.get(True, 7, lane=0)
+    queue.get(True, 7, call_slot=0)
+    queue.get(True, 7, call_slot=0)
     got = ann.last
-    queue.task_done(7, lane=1)
+    queue.task_done(7, call_slot=1)
     with pytest.raises(RuntimeError):
         ann.withdraw(got, undo=True)
     assert other.get(False) == b"b"

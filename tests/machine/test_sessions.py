@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sessions and lanes: each call at most once, however often and late it comes; ends judged from the log."""
+"""Sessions and call slots: each call at most once, however often and late it comes; ends judged from the log."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import OBJECTS_LISTED_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
 from dthreading.wire.messages import Answer, Ended, Reply, Status
-from replicas.machine import commands, refusals
+from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
-from replicas.machine.sight import WAITERS_MAX
+from replicas.machine.inspection import WAITERS_MAX
 from replicas.machine.snapshot import without_secrets
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
 from tests.machine.harness import PARKED, Bench, Client
 
@@ -73,29 +73,29 @@ def test_expiry_is_judged_from_the_log_alone(bench: Bench, ann: Client) -> None:
     """Only by the ballot in force, and only if no Resume or Open was chosen since it was proposed."""
     known = bench.machine.sessions[ann.id]
     bench.leads(2, 3)
-    bench.do(commands.Expire(ann.id, known.epoch, 1, 1))
-    bench.do(commands.Expire(ann.id, known.epoch, 2, 1))
+    bench.do(log_commands.Expire(ann.id, known.epoch, 1, 1))
+    bench.do(log_commands.Expire(ann.id, known.epoch, 2, 1))
     bench.do(wire.Resume(ann.id, ann.nonce))
-    bench.do(commands.Expire(ann.id, known.epoch - 1, 2, 3))
+    bench.do(log_commands.Expire(ann.id, known.epoch - 1, 2, 3))
     assert ann.id in bench.machine.sessions
-    effects = bench.do(commands.Expire(ann.id, known.epoch, 2, 3))
+    effects = bench.do(log_commands.Expire(ann.id, known.epoch, 2, 3))
     assert list(effects.ended) == [ann.id]
     assert effects.replies == [(ann.id, Ended(ann.id))]
-    assert not bench.do(commands.Expire(ann.id, known.epoch, 2, 3)).replies
+    assert not bench.do(log_commands.Expire(ann.id, known.epoch, 2, 3)).replies
 
 
 def test_the_ballot_in_force_never_goes_back(bench: Bench, ann: Client) -> None:
     """A later leader chooses again what an earlier one left, its LEADS among it; what that one proposed stays dead."""
     bench.leads(3, 1)
     bench.leads(2, 2)
-    bench.do(commands.Expire(ann.id, 1, 2, 2))
+    bench.do(log_commands.Expire(ann.id, 1, 2, 2))
     assert ann.id in bench.machine.sessions
     assert bench.machine.ballot_in_force == (3, 1)
 
 
 def test_the_ballot_of_the_entry_does_not_matter(ann: Client, bench: Bench) -> None:
     """Replicas that learn an entry late have it at another ballot; only its value is the same everywhere."""
-    value = commands.codec.encode(commands.Expire(ann.id, 1, 1, 1))
+    value = log_commands.codec.encode(log_commands.Expire(ann.id, 1, 1, 1))
     twin = Machine.restore([bench.machine.dump()])
     slot = bench.machine.applied + 1
     for machine, ballot in ((bench.machine, Ballot(1, 1)), (twin, Ballot(9, 2))):
@@ -108,7 +108,7 @@ def test_the_ballot_of_the_entry_does_not_matter(ann: Client, bench: Bench) -> N
 
 def test_a_copy_is_answered_and_not_applied_again(ann: Client) -> None:
     lock = ann.attach("Lock", "l")
-    fence = lock.acquire(True, 1, lane=0)
+    fence = lock.acquire(True, 1, call_slot=0)
     for _ in range(2):
         assert ann.again(lock.number, "acquire", True, 1, call=ann.last) == [Reply(0, 1, Status.OK, fence)]
 
@@ -125,7 +125,7 @@ def test_a_copy_of_a_parked_call_is_told_so(ann: Client, bob: Client) -> None:
 
 
 def test_the_answer_of_a_blocked_call_survives_a_reconnect(bench: Bench, ann: Client, bob: Client) -> None:
-    """The grant writes the answer into the waiter's lane; whoever asks again, of whichever replica, gets it."""
+    """The grant writes the answer into the waiter's call slot; whoever asks again, of whichever replica, gets it."""
     lock, other = ann.attach("Lock", "l"), bob.attach("Lock", "l")
     fence = lock.acquire(True, 1)
     waiting = other.parked("acquire", True, 1)
@@ -140,7 +140,7 @@ def test_the_answer_of_a_blocked_call_survives_a_reconnect(bench: Bench, ann: Cl
 def test_an_error_is_an_answer_too(ann: Client) -> None:
     queue = ann.attach("Queue", "q", 0, False)
     with pytest.raises(Empty):
-        queue.get(False, lane=0)
+        queue.get(False, call_slot=0)
     call = ann.last
     queue.put(True, b"x")
     (reply,) = ann.again(queue.number, "get", False, call=call)
@@ -151,7 +151,7 @@ def test_an_error_is_an_answer_too(ann: Client) -> None:
 def test_lower_numbers_are_ignored_and_gaps_are_not(bench: Bench, ann: Client) -> None:
     lock = ann.attach("Lock", "l")
     ann.numbers[0] = 41
-    fence = lock.acquire(True, 1, lane=0)
+    fence = lock.acquire(True, 1, call_slot=0)
     assert ann.again(lock.number, "release", fence, call=(0, 17)) == []
     ann.withdraw((0, 17), undo=True)
     assert bench.object("l").owner == ann.id
@@ -163,7 +163,7 @@ def ends_alike(bench: Bench, ended: Client) -> bool:
     slot = bench.machine.applied
     effects = bench.expire(ended)
     assert len(effects.replies) > 2
-    value = commands.codec.encode(commands.Expire(ended.id, 1, *restored.ballot_in_force))
+    value = log_commands.codec.encode(log_commands.Expire(ended.id, 1, *restored.ballot_in_force))
     again = restored.apply(Entry(slot + 1, Ballot(1, 1), EntryKind.COMMAND, value))
     return again.replies == effects.replies and restored.digest == bench.machine.digest
 
@@ -181,20 +181,20 @@ def test_what_a_session_held_passes_on_in_the_order_in_which_it_came_to_hold_it(
 
 
 def test_a_sessions_waits_end_in_the_order_in_which_they_began(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whatever lanes they are on."""
-    for name, lane in (("b", 9), ("a", 3)):
-        assert ann.attach("Barrier", name, 3).wait(False, lane=lane) is PARKED
+    """Whatever call slots they are on."""
+    for name, call_slot in (("b", 9), ("a", 3)):
+        assert ann.attach("Barrier", name, 3).wait(False, call_slot=call_slot) is PARKED
     for name in ("a", "b"):
         bob.attach("Barrier", name, 3).parked("wait", False)
     assert ends_alike(bench, ann)
 
 
-def test_a_new_call_undoes_what_waits_on_its_lane(bench: Bench, ann: Client, bob: Client) -> None:
+def test_a_new_call_undoes_what_waits_on_its_call_slot(bench: Bench, ann: Client, bob: Client) -> None:
     """Whoever waited there has gone: no ghost is granted later."""
     fence = bob.attach("Lock", "l").acquire(True, 1)
     lock = ann.attach("Lock", "l")
     lock.parked("acquire", True, 1)
-    ann.call(lock.number, "locked", lane=ann.last[0])
+    ann.call(lock.number, "locked", call_slot=ann.last[0])
     bench.do(wire.Call(bob.id, 0, 1, 1, "release", (fence,), False))
     assert bench.object("l").owner is None
 
@@ -202,11 +202,11 @@ def test_a_new_call_undoes_what_waits_on_its_lane(bench: Bench, ann: Client, bob
 def test_a_withdraw_that_overtakes_its_call_leaves_no_ghost(bench: Bench, ann: Client) -> None:
     """It consumes the number, so the call that comes later is a copy of something that never happened."""
     lock = ann.attach("Lock", "l")
-    lock.locked(lane=0)
-    for lane, number in ((0, 2), (7, 1)):
+    lock.locked(call_slot=0)
+    for call_slot, number in ((0, 2), (7, 1)):
         with pytest.raises(RuntimeError, match="withdrawn"):
-            ann.withdraw((lane, number), undo=True)
-        (reply,) = ann.again(lock.number, "acquire", True, 1, call=(lane, number))
+            ann.withdraw((call_slot, number), undo=True)
+        (reply,) = ann.again(lock.number, "acquire", True, 1, call=(call_slot, number))
         assert reply.status == Status.ERROR
     assert bench.object("l").owner is None
 
@@ -214,11 +214,11 @@ def test_a_withdraw_that_overtakes_its_call_leaves_no_ghost(bench: Bench, ann: C
 def test_a_withdraw_that_comes_twice(bench: Bench, ann: Client) -> None:
     """The second finds nothing to give back; in between the lock may be somebody else's."""
     lock = ann.attach("Lock", "l")
-    lock.acquire(True, 1, lane=0)
+    lock.acquire(True, 1, call_slot=0)
     taken = ann.last
     with pytest.raises(RuntimeError):
         ann.withdraw(taken, undo=True)
-    lock.acquire(True, 1, lane=1)
+    lock.acquire(True, 1, call_slot=1)
     with pytest.raises(RuntimeError):
         ann.withdraw(taken, undo=True)
     assert bench.object("l").owner == ann.id
@@ -228,7 +228,7 @@ def test_an_acknowledged_answer_is_kept_no_longer(bench: Bench, ann: Client) -> 
     """A copy that comes after the acknowledgement is dropped: the client has said that it needs no answer."""
     queue = ann.attach("Queue", "q", 0, False)
     queue.put(True, b"x" * 1000)
-    queue.get(True, lane=0)
+    queue.get(True, call_slot=0)
     get = ann.last
     assert [len(reply.value or b"") for reply in bench.machine.answers(ann.id)][-1] == 1000
     ann.acknowledge((0, 99), (55, 1), get)
@@ -241,7 +241,7 @@ def test_an_acknowledged_answer_is_kept_no_longer(bench: Bench, ann: Client) -> 
 
 
 def test_reads_change_nothing(bench: Bench, ann: Client) -> None:
-    """Answered from the state, with every error that apply would give; and the lane never hears of it."""
+    """Answered from the state, with every error that apply would give; and the call slot never hears of it."""
     lock = ann.attach("Lock", "l")
     before = bench.machine.dump()
 
@@ -275,17 +275,17 @@ def test_limits_come_from_the_log() -> None:
     assert (nonce, why.code) == (b"other", "limit")
     assert "sessions_max" in why.reason
     lock, too_much = ann.attach("Lock", "l"), ann.attach("Lock", "m")
-    assert lock.locked(lane=0) is False
+    assert lock.locked(call_slot=0) is False
     with pytest.raises(LimitExceeded, match="attachments_per_session_max"):
-        too_much.locked(lane=0)
+        too_much.locked(call_slot=0)
     with pytest.raises(LimitExceeded, match="lanes_per_session_max"):
-        lock.acquire(True, 1, lane=1)
+        lock.acquire(True, 1, call_slot=1)
     (copy,) = ann.again(lock.number, "acquire", True, 1, call=(1, 1))
     assert copy.status == Status.ERROR, "nothing is remembered of it, and a copy is refused as it was"
     with pytest.raises(LimitExceeded, match="lanes_per_session_max"):
         ann.withdraw((2, 1))
     bench.apply(encode_configuration(configuration(2)), EntryKind.CONFIGURATION)
-    assert lock.acquire(True, 1, lane=1)
+    assert lock.acquire(True, 1, call_slot=1)
     assert bench.open().id
 
 
@@ -333,17 +333,17 @@ def test_the_log_is_contiguous(bench: Bench) -> None:
 def test_bytes_that_are_no_command_do_nothing(bench: Bench) -> None:
     """And nothing is what they do on every replica. An internal command is none of a client's."""
     before = bench.machine.dump()
-    for value in (b"", b"\xc1", b"\x01", commands.codec.encode(commands.Delete("n", "x"))[:-1]):
+    for value in (b"", b"\xc1", b"\x01", log_commands.codec.encode(log_commands.Delete("n", "x"))[:-1]):
         assert not bench.apply(value).replies
     bench.apply(b"", EntryKind.NOOP)
     assert len(bench.machine.dump()) == len(before)
     with pytest.raises(ProtocolError):
-        decode(commands.codec.encode(commands.Expire(1, 1, 1, 1)))
+        decode(log_commands.codec.encode(log_commands.Expire(1, 1, 1, 1)))
 
 
 def test_cheap_refusals() -> None:
     """What is not worth an entry of the log."""
-    check = refusals.objection
+    check = prechecks.objection
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
     assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
     assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * 17, False)) == "limit"

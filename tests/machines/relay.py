@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 from dthreading.wire.certificates import make_certificate
-from dthreading.wire.channel import client_context
+from dthreading.wire.tls_channel import client_context
 
 
 def main(target: str) -> None:

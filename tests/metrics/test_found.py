@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from dthreading.commands.finding import signature
+from dthreading.commands.lookup import signature
 from dthreading.testing import slow_disk
 from dthreading.wire.messages import Call, Keepalive, Reply, Status, Wait, Waits
 from replicas.daemon.metrics.table import METRICS, PREFIX
@@ -112,7 +112,12 @@ def a_lock_with_a_long_line_that_stands_still(group: Watched) -> None:
     with session(group) as raw:
         handle = raw.attach("Lock", "crowded")
         raw.call(handle, "acquire", True, 1)
-        raw.say(*(Call(raw.session, lane, 1, handle, "acquire", (True, lane), False) for lane in range(1, 110)))
+        raw.say(
+            *(
+                Call(raw.session, call_slot, 1, handle, "acquire", (True, call_slot), False)
+                for call_slot in range(1, 110)
+            )
+        )
         group.until("DthreadingLongLine", before)
         group.until("DthreadingStuckLock", before, 0.5)
         named = {dict(labels)["name"]: value for labels, value in group.look()["dthreading_object_line"].items()}

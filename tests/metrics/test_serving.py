@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
+from replicas.daemon.metrics.endpoints import MISSING, Monitoring
 from replicas.daemon.metrics.figures import BEHIND_MAX, unready
-from replicas.daemon.metrics.serving import MISSING, Monitoring
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.listening import bind
+from replicas.daemon.sockets.listener import bind
 from replicas.paxos.types import Role
 
 

@@ -15,7 +15,7 @@ import pytest
 from dns.message import Message
 
 from dthreading.wire.text import is_numeric
-from replicas.naming.answering import PLAIN_BYTES_MAX, REMEMBERED_MAX, UDP_BYTES_MAX, Responder
+from replicas.naming.responder import PLAIN_BYTES_MAX, REMEMBERED_MAX, UDP_BYTES_MAX, Responder
 from replicas.naming.view import Node, View
 from replicas.naming.zone import zone_of
 

@@ -11,8 +11,8 @@ import dns.name
 import pytest
 from dns.rdatatype import RdataType
 
-from replicas.naming import hosts
-from replicas.naming.hosts import Hosts
+from replicas.naming import addresses
+from replicas.naming.addresses import Hosts
 from replicas.naming.view import Node, View
 from replicas.naming.zone import zone_of
 
@@ -56,7 +56,7 @@ def test_the_address_that_only_this_machine_can_reach_is_told_nobody(
 ) -> None:
     """Debian gives a machine's own name 127.0.1.1. What others reach it at is its address on the way to them."""
     system.update(one=["127.0.1.1"], two=["192.0.2.2"])
-    monkeypatch.setattr(hosts, "_facing", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
+    monkeypatch.setattr(addresses, "_facing", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
     assert looked_up(Hosts(), ONE, TWO) == [("192.0.2.1",), ("192.0.2.2",)]
     assert looked_up(Hosts(), ONE) == [()]
 
@@ -78,7 +78,7 @@ def test_a_name_that_only_neighbours_know_gets_another_one(system: Found) -> Non
 
 
 def test_the_way_to_another_member_has_an_address_of_ours() -> None:
-    assert hosts._facing(["127.0.0.9"]) == ("127.0.0.1",)
+    assert addresses._facing(["127.0.0.9"]) == ("127.0.0.1",)
 
 
 def test_a_look_up_that_hangs_keeps_no_other_waiting(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,5 +90,5 @@ def test_a_look_up_that_hangs_keeps_no_other_waiting(system: Found, monkeypatch:
         return socket.getaddrinfo(host, port)
 
     monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", look_up)
-    monkeypatch.setattr(hosts, "LOOK_UP_S", 0.01)
+    monkeypatch.setattr(addresses, "LOOK_UP_S", 0.01)
     assert looked_up(Hosts(), ONE, TWO) == [(), ("192.0.2.2",)]

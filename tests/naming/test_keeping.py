@@ -10,8 +10,8 @@ from typing import Any
 import dns.name
 import pytest
 
-from replicas.naming import amazon, keeping
-from replicas.naming.keeping import Keeping
+from replicas.naming import route53, route53_sync
+from replicas.naming.route53_sync import Route53Sync
 from replicas.naming.view import View
 from replicas.naming.zone import Zone
 
@@ -31,17 +31,17 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         seen.append(view.epoch)
         return 1
 
-    monkeypatch.setattr(amazon, "connect", lambda: "a client")
-    monkeypatch.setattr(amazon, "keep", keep)
-    monkeypatch.setattr(keeping, "BETWEEN_S", 0.001)
+    monkeypatch.setattr(route53, "connect", lambda: "a client")
+    monkeypatch.setattr(route53, "keep", keep)
+    monkeypatch.setattr(route53_sync, "BETWEEN_S", 0.001)
     return seen
 
 
-def run(story: Callable[[Keeping], Any]) -> None:
+def run(story: Callable[[Route53Sync], Any]) -> None:
     """A story beside one that keeps records."""
 
     async def both() -> None:
-        records = Keeping("example.org")
+        records = Route53Sync("example.org")
         running = asyncio.ensure_future(records.run())
         async with asyncio.timeout(30):
             await story(records)
@@ -56,7 +56,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 def test_the_leader_alone_writes_and_once_for_each_change(kept: list[Any]) -> None:
-    async def story(records: Keeping) -> None:
+    async def story(records: Route53Sync) -> None:
         records.told(ZONE, LED._replace(leads=False))
         records.told(ZONE, LED)
         await until(lambda: kept == [1])
@@ -70,9 +70,9 @@ def test_the_leader_alone_writes_and_once_for_each_change(kept: list[Any]) -> No
 
 
 def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytest.LogCaptureFixture) -> None:
-    kept += [amazon.NotOurs("somebody has that name"), OSError("nobody is there")]
+    kept += [route53.NotOurs("somebody has that name"), OSError("nobody is there")]
 
-    async def story(records: Keeping) -> None:
+    async def story(records: Route53Sync) -> None:
         records.told(ZONE, LED)
         await until(lambda: kept == [1])
 
@@ -85,9 +85,9 @@ def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytes
 def test_credentials_may_come_later(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """A client looks for them once, when it is made."""
     clients = iter(("one without credentials", "a client"))
-    monkeypatch.setattr(amazon, "connect", lambda: next(clients))
+    monkeypatch.setattr(route53, "connect", lambda: next(clients))
 
-    async def story(records: Keeping) -> None:
+    async def story(records: Route53Sync) -> None:
         records.told(ZONE, LED)
         await until(lambda: kept == [1])
 

@@ -9,7 +9,7 @@ import pytest
 
 from dthreading.wire.grants import Grant, moment_of
 from dthreading.wire.keys import Keys
-from replicas.daemon.page.keys import GOOD_S, TICKET_S, TICKETS_MAX, PageKeys
+from replicas.daemon.page.page_keys import GOOD_S, TICKET_S, TICKETS_MAX, PageKeys
 from replicas.daemon.sockets.credentials import Credentials
 
 OLD, NEW = b"o" * 32, b"n" * 32

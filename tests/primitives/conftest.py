@@ -24,7 +24,7 @@ def _quiet_names(monkeypatch):
 @pytest.fixture
 def group():
     """The group, which has all objects from the start; they must not have broken by the end."""
-    with mock.patch.dict(proxy.at_home, clear=True), local.group() as running:
+    with mock.patch.dict(proxy.local_class_of, clear=True), local.group() as running:
         yield running
         assert not running.faults
 

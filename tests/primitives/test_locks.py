@@ -17,7 +17,7 @@ import pytest
 import dthreading
 from dthreading.connection import runtime
 from dthreading.errors import LockLost, WrongGroup
-from dthreading.primitives import entering, holds, lifetimes, locks, ownable, proxy, records
+from dthreading.primitives import holds, lifetimes, locks, ownable, process_records, proxy, with_statement
 from dthreading.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from tests.tracing import interrupted_at, struck_at
 
@@ -285,7 +285,7 @@ def test_an_interrupt_anywhere_in_enter_leaves_nothing_held(kind):
     lock.release()
     names = (
         "dthreading.primitives.locks",
-        "dthreading.primitives.entering",
+        "dthreading.primitives.with_statement",
         "dthreading.primitives.ownable",
         "dthreading.primitives.holds",
     )
@@ -337,7 +337,7 @@ def test_an_interrupt_at_the_end_of_with_leaves_nothing_held(monkeypatch):
 
 @pytest.mark.parametrize("depth", [1, 2, 3])
 def test_an_interrupt_at_any_line_of_the_end_of_with_leaves_one_level_of_an_rlock(depth):
-    files = {entering.__file__, holds.__file__, locks.__file__}
+    files = {with_statement.__file__, holds.__file__, locks.__file__}
     step = place = 2  # before the first line there is nobody yet who could see to it
     while place:
         lock = dthreading.RLock(name=f"{depth} {step}")
@@ -487,13 +487,13 @@ def test_nothing_keeps_a_dropped_lock(group, kind):
     lock.acquire()
     gone = weakref.ref(lock)
     name = lock.name
-    leash = weakref.ref(lock._proxy_leash)
+    pin = weakref.ref(lock._proxy_pin)
     del lock
     assert gone() is None
-    assert leash() is None
+    assert pin() is None
     dthreading.Lock(name="x").locked()  # the detachment is applied by now
     assert not [place for place in group.machine.registry.objects if place[1] == name]
-    assert not [place for place in list(records._known) if place[2] == name]
+    assert not [place for place in list(process_records._known) if place[2] == name]
 
 
 def test_no_thread_object_is_made_for_a_foreign_thread(lock):

@@ -126,8 +126,8 @@ def test_their_home_is_the_package(name):
 
 
 LIGHT = {
-    "__future__", "fcntl", "select", "dthreading", "dthreading.connection", "dthreading.connection.system",
-    "dthreading.errors", "dthreading.wire", "dthreading.wire.beginning", "dthreading.wire.platforms",
+    "__future__", "fcntl", "select", "dthreading", "dthreading.connection", "dthreading.connection.os_calls",
+    "dthreading.errors", "dthreading.wire", "dthreading.wire.start_directory", "dthreading.wire.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 
@@ -166,7 +166,7 @@ def test_clocks_are_those_of_the_import():
         import dthreading, time
         time.monotonic = time.sleep = None
         dthreading.Lock()
-        from dthreading.connection.system import monotonic
+        from dthreading.connection.os_calls import monotonic
         print(monotonic() > 0)
     """
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{textwrap.dedent(ask)}"]

@@ -48,10 +48,10 @@ def _nothing_taken(monkeypatch):
 
 
 def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
-    from dthreading.primitives import unnamed
+    from dthreading.primitives import automatic_names
 
     read = []
-    monkeypatch.setattr(unnamed, "store_after", lambda *place: read.append(place))
+    monkeypatch.setattr(automatic_names, "store_after", lambda *place: read.append(place))
     exec("for _ in range(100): lock = Lock()", {"__name__": "app.locks", "Lock": dthreading.Lock})
     assert 0 < len(read) <= naming.LOOKS_MAX
 
@@ -364,9 +364,9 @@ def test_one_that_no_line_has_made_is_private_or_has_its_name(named):
 
 def test_a_signal_handler_makes_an_object_while_what_names_it_is_loaded(monkeypatch):
     """In the middle of an import nobody can wait for its end: the object is private, and nothing is said of it."""
-    begun = types.ModuleType("dthreading.primitives.unnamed")
+    begun = types.ModuleType("dthreading.primitives.automatic_names")
     monkeypatch.setitem(sys.modules, begun.__name__, begun)
-    monkeypatch.delattr("dthreading.primitives.unnamed", raising=False)
+    monkeypatch.delattr("dthreading.primitives.automatic_names", raising=False)
     made = run_module("made = Thing()")["made"]
     assert is_private(made)
     assert made.complaint is None

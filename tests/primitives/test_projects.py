@@ -10,8 +10,8 @@ import pytest
 
 from dthreading import test_runs
 from dthreading.projects import Place, place_of
-from dthreading.wire.folders import is_installed, project_of
 from dthreading.wire.limits import NAME_BYTES_MAX
+from dthreading.wire.project_root import is_installed, project_of
 
 
 @pytest.fixture

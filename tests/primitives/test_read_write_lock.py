@@ -13,8 +13,8 @@ import pytest
 
 import dthreading
 from dthreading.errors import LockLost
-from dthreading.primitives import entering, home_read_write_lock, read_write_lock
-from dthreading.primitives.home import AtHome
+from dthreading.primitives import local_read_write_lock, read_write_lock, with_statement
+from dthreading.primitives.local import Local
 from tests.primitives.conftest import WAIT_S
 from tests.tracing import struck_at
 
@@ -38,8 +38,8 @@ def thread():
 @pytest.fixture
 def until_in_line(late_group):
     def in_line(lock):
-        if isinstance(lock, AtHome):
-            return len(lock._home.line)
+        if isinstance(lock, Local):
+            return len(lock._local.line)
         found = late_group.machine.find(lock._proxy_target.namespace, lock.name)
         return 0 if found is None else len(found.waiting)
 
@@ -168,7 +168,7 @@ def test_its_place_names_it_as_it_does_other_locks():
     names = {"dthreading": dthreading, "__name__": "shop"}
     exec("prices = dthreading.ReadWriteLock()", names)
     assert names["prices"].name == "shop.prices"
-    assert not isinstance(names["prices"], AtHome)
+    assert not isinstance(names["prices"], Local)
 
 
 def test_a_private_one_needs_no_group(late_group):
@@ -215,7 +215,7 @@ def test_a_writer_is_alone_while_it_moves(background):
 @pytest.mark.parametrize("depth", [0, 1])
 def test_an_interrupt_at_any_line_of_with_leaves_its_level(lock, background, side, depth):
     """On the way in and on the way out; an outer level stays."""
-    files = {module.__file__ for module in (entering, read_write_lock, home_read_write_lock)}
+    files = {module.__file__ for module in (with_statement, read_write_lock, local_read_write_lock)}
     own = getattr(lock, side)
 
     def is_free():

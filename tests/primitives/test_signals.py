@@ -110,7 +110,9 @@ def test_an_interrupt_arrives_even_if_the_permit_cannot_be_given_back(monkeypatc
         return asked(self, operation, *arguments, **more)
 
     monkeypatch.setattr(type(semaphore), "_ask", ask)
-    files = {sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.entering")}
+    files = {
+        sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.with_statement")
+    }
     step = struck = 0
     while True:
         step += 1

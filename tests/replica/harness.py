@@ -9,7 +9,7 @@ from typing import Any
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
-from replicas.objects.limits import Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.core import Paxos
 from replicas.paxos.types import Configuration, Durable, Member, Timing
 from replicas.replica.admission import Admission

@@ -13,8 +13,8 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
-from replicas.replica.acquaintance import MET_MAX
-from replicas.replica.messages import codec as peers
+from replicas.replica.known_peers import MET_MAX
+from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group
 
 OPERATOR = 9
@@ -89,7 +89,7 @@ def test_a_list_of_members_that_fits_no_frame_is_said_to_be_too_long(group: Grou
 def test_whoever_comes_from_the_future_costs_so_many_links() -> None:
     """Any id that is not given yet is believed, and there are 2**63 of them."""
     replica = Group(1).replicas[1]
-    known = replica.acquaintance
+    known = replica.known_peers
     for number in range(100, 100 + 3 * MET_MAX):
         assert known.objection(number, b"x", replica.machine) is None
         known.met(number, f"h:{number}", replica.machine)

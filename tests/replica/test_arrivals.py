@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
-from replicas.replica.arrivals import HOLD_MS
+from replicas.replica.acknowledgements import HOLD_MS
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -72,7 +72,7 @@ def test_it_is_said_before_what_needs_it(here: tuple[Group, int, int], last: str
     assert items(group) == 0
 
 
-def test_the_next_call_on_the_lane_says_it_and_the_log_has_no_entry_more(here: tuple[Group, int, int]) -> None:
+def test_the_next_call_on_the_call_slot_says_it_and_the_log_has_no_entry_more(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     before = applied(group)
     for turn in range(2, 12):
@@ -84,12 +84,12 @@ def test_the_next_call_on_the_lane_says_it_and_the_log_has_no_entry_more(here: t
 
 def test_many_of_one_client_are_one_entry(here: tuple[Group, int, int]) -> None:
     group, number, session = here
-    for lane in range(2, 12):
-        group.say(number, 7, wire.Call(session, lane, 1, 1, "put", (False, b"item", None, 1), False))
-        group.say(number, 7, wire.Call(session, lane, 2, 1, "get", (False, 1), False))
+    for call_slot in range(2, 12):
+        group.say(number, 7, wire.Call(session, call_slot, 1, 1, "put", (False, b"item", None, 1), False))
+        group.say(number, 7, wire.Call(session, call_slot, 2, 1, "get", (False, 1), False))
     before = applied(group)
-    for lane in range(2, 12):
-        group.say(number, 7, wire.Acknowledge(session, ((lane, 2),)))
+    for call_slot in range(2, 12):
+        group.say(number, 7, wire.Acknowledge(session, ((call_slot, 2),)))
     group.pass_ms(2 * HOLD_MS + 40)
     assert applied(group) == before + 1
     assert group.replicas[number].machine.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()

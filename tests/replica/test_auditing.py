@@ -8,10 +8,10 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
-from replicas.replica import auditing
-from replicas.replica.auditing import AUDIT_ENTRIES, AUDIT_MS, KEPT, PATIENCE_MS, compare
-from replicas.replica.marks import Mark
-from replicas.replica.messages import Account, codec
+from replicas.replica import auditor
+from replicas.replica.auditor import AUDIT_ENTRIES, AUDIT_MS, KEPT, PATIENCE_MS, compare
+from replicas.replica.corruption_mark import Mark
+from replicas.replica.peer_messages import Account, codec
 from tests.replica.harness import Group
 
 
@@ -77,8 +77,8 @@ PIECE = 24
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """An audit looks at so little that a few objects take several."""
-    monkeypatch.setattr(auditing, "PIECE", PIECE)
-    monkeypatch.setattr(auditing, "HUNT_PIECE", 2 * PIECE)
+    monkeypatch.setattr(auditor, "PIECE", PIECE)
+    monkeypatch.setattr(auditor, "HUNT_PIECE", 2 * PIECE)
 
 
 def sent(group: Group) -> int:
@@ -234,7 +234,7 @@ def test_one_that_writes_its_digests_differently_is_not_compared() -> None:
     group.cut |= {(other, number) for number in group.replicas}
     group.use()
     group.pass_ms(AUDIT_MS + 500)
-    slot = max(group.replicas[group.chief]._auditing._slots)
+    slot = max(group.replicas[group.chief]._auditor._slots)
     group.cut.clear()
     for number in group.replicas:
         if number != other:
@@ -256,7 +256,7 @@ def test_a_replica_that_was_away_neither_errs_nor_is_wronged() -> None:
     group.later()
     assert group.replicas[away].machine.digest == group.replicas[group.chief].machine.digest
     assert not group.verdicts()
-    assert len(group.replicas[away]._auditing._slots) <= KEPT
+    assert len(group.replicas[away]._auditor._slots) <= KEPT
 
 
 def test_an_account_that_comes_before_the_own_one_is_kept_however_many_there_were() -> None:
@@ -265,7 +265,7 @@ def test_an_account_that_comes_before_the_own_one_is_kept_however_many_there_wer
     late = group.chief % 3 + 1
     for _ in range(KEPT + 1):
         group.later()
-    auditing = group.replicas[late]._auditing
+    auditing = group.replicas[late]._auditor
     assert len(auditing._slots) == KEPT
     slot = group.replicas[late].machine.applied + 1
     group.replicas[late].peer_said(group.chief, Account(slot, FORM, b""))
@@ -349,7 +349,7 @@ def test_what_is_not_found_is_said_to_be_wrong_all_the_same() -> None:
     for name in ("fence", "owner", "count", "thread"):
         setattr(late, name, getattr(good, name))
     group.rest(AUDIT_MS + 500)
-    assert group.replicas[victim]._auditing.doubted
+    assert group.replicas[victim]._auditor.doubted
     group.pass_ms(5000)
     verdict = group.verdicts()[victim]
     assert "session" in verdict or "the answers that it has given so far" in verdict

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from dthreading.objects.packing import pack
+from dthreading.objects.bundler import pack
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
 from dthreading.wire.nonces import marked
 from replicas.classes.host import Host
-from replicas.classes.library import Clock
-from replicas.classes.messages import MAKING, Failed
-from replicas.objects.limits import CLASSES_SINCE, MACHINE_VERSION
+from replicas.classes.host_messages import MAKING, Failed
+from replicas.classes.patched_modules import Clock
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
-from replicas.replica.messages import Ask
+from replicas.replica.peer_messages import Ask
 from tests.classes.bench import module_of
 from tests.replica.harness import TTL_MS, Group
 
@@ -133,9 +133,9 @@ class Boxes(Group):
         self.made_of = program.name, DATA.dumps([[], {}])
         self.attach(self.at, 1, self.session, "Object", *self.made_of)
 
-    def call(self, lane: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
+    def call(self, call_slot: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
         arguments = method, DATA.dumps([*values])
-        self.say(self.at, connection, wire.Call(self.session, lane, 1, 1, operation, arguments, False))
+        self.say(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
 
     def hand(self) -> list[tuple[int, int]]:
         """The hosts hear what they were told; returns those that have something to do."""
@@ -157,9 +157,9 @@ class Boxes(Group):
             self.settle()
 
     def answers(self, connection: int = 1) -> dict[int, Any]:
-        """By lane."""
+        """By call slot."""
         replies = [reply for reply in self.replies(connection) if reply.status != wire.Status.PARKED]
-        return {reply.lane: reply.value[0] if reply.status else DATA.loads(reply.value) for reply in replies}
+        return {reply.call_slot: reply.value[0] if reply.status else DATA.loads(reply.value) for reply in replies}
 
 
 @pytest.fixture
@@ -170,8 +170,8 @@ def boxes(tmp_path: Path) -> Boxes:
 def test_calls_that_come_together_take_one_entry_and_a_read_none(boxes: Boxes) -> None:
     machine = boxes.replicas[boxes.at].machine
     before = machine.applied
-    for lane in range(5):
-        boxes.call(lane, "call", "put", lane)
+    for call_slot in range(5):
+        boxes.call(call_slot, "call", "put", call_slot)
     assert machine.applied == before
     boxes.run()
     boxes.call(9, "look", "all")
@@ -192,8 +192,8 @@ def test_a_read_is_answered_when_what_it_has_seen_is_chosen(boxes: Boxes) -> Non
 
 
 def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(boxes: Boxes) -> None:
-    for lane in range(3):
-        boxes.call(lane, "call", "put", lane)
+    for call_slot in range(3):
+        boxes.call(call_slot, "call", "put", call_slot)
     boxes.say(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
     boxes.run()
     boxes.call(9, "look", "all")
@@ -202,16 +202,16 @@ def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(b
 
 
 def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxes) -> None:
-    for lane in range(3):
-        boxes.call(lane, "call", "put", lane)
-    for lane in (0, 2):
+    for call_slot in range(3):
+        boxes.call(call_slot, "call", "put", call_slot)
+    for call_slot in (0, 2):
         ((_, host),) = boxes.hand()
         (run,) = boxes.replicas[boxes.at]._running._hosts[host].runs
-        boxes.replicas[boxes.at].host_said(host, Failed(run, (boxes.session, lane, 1), "limit", "is poison"))
+        boxes.replicas[boxes.at].host_said(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
         boxes.settle()
     boxes.call(9, "look", "all")
     boxes.run()
-    assert [boxes.answers()[lane] for lane in (0, 2, 9)] == ["limit", "limit", [1]]
+    assert [boxes.answers()[call_slot] for call_slot in (0, 2, 9)] == ["limit", "limit", [1]]
 
 
 def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
@@ -251,8 +251,8 @@ def test_a_holder_that_was_spared_has_left_before_the_call_that_ends_it(tmp_path
         boxes.say(boxes.at, 1, wire.Keepalive(boxes.session, beat))
     assert holder in boxes.replicas[boxes.at].machine.sessions
     boxes.held = {Accepted}
-    for lane in range(2):
-        boxes.call(lane, "call", "take")
+    for call_slot in range(2):
+        boxes.call(call_slot, "call", "take")
     boxes.held = set()
     boxes.settle()
     boxes.run()

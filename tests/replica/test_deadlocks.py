@@ -13,16 +13,16 @@ from dthreading.wire.nonces import marked
 from dthreading.wire.rights import Rights
 from dthreading.wire.worries import Kind, worries_of
 from replicas.machine import wait_graph
-from replicas.objects.limits import MACHINE_VERSION
-from replicas.replica import deadlocks
-from replicas.replica.messages import Blocked
+from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.replica import deadlock_detector
+from replicas.replica.peer_messages import Blocked
 from tests.replica.harness import Group
 
 HOUR_MS = 3_600_000
 
 
 class Client:
-    """Each of its threads has a lane of its own number, and says of every call that waits that it has no timeout."""
+    """Each thread has a call slot of its own number, and says of every call that waits that it has no timeout."""
 
     def __init__(self, group: Group, at: int, namespace: str = "test", *, old: bool = False) -> None:
         self.group, self.at, self.namespace = group, at, namespace
@@ -230,7 +230,7 @@ def test_a_line_that_moves_asks_nobody(group: Group) -> None:
         client.takes("a", thread=thread)
     for _ in range(20):
         client.say(client.call(0, "a", "release", None))
-        group.pass_ms(deadlocks.LOOK_MS // 2)
+        group.pass_ms(deadlock_detector.LOOK_MS // 2)
     assert not client.heard(wire.Probe)
 
 
@@ -252,9 +252,9 @@ def test_a_crowd_behind_it_costs_nothing_and_many_are_found_in_slices(monkeypatc
         looks[-1] += 1
         return blockers_of(waiter)
 
-    for module in (wait_graph, deadlocks):
+    for module in (wait_graph, deadlock_detector):
         monkeypatch.setattr(module, "blockers_of", counted)
-    monkeypatch.setattr(deadlocks, "SLICE", 200)
+    monkeypatch.setattr(deadlock_detector, "SLICE", 200)
     while len(many.heard(wire.Deadlocked)) < 1000:
         assert len(looks) < 3000, "some are never found"
         looks.append(0)

@@ -9,14 +9,14 @@ import random
 import pytest
 
 from dthreading.wire.limits import FRAME_BYTES_MAX
+from replicas.replica.client_table import ClientTable
 from replicas.replica.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
-from replicas.replica.hosting import Hosting
-from replicas.replica.messages import Forward, Missed, codec
+from replicas.replica.peer_messages import Forward, Missed, codec
 
 
-def passing(bodies: list[bytes]) -> tuple[Hosting, Forwarding]:
+def passing(bodies: list[bytes]) -> tuple[ClientTable, Forwarding]:
     """A follower whose clients have said all that, to a leader that it knows."""
-    hosting = Hosting()
+    hosting = ClientTable()
     forwarding = Forwarding(hosting, 0, 0)
     forwarding.begin(0)
     for body in bodies:
@@ -88,11 +88,11 @@ def test_what_others_had_applied_does_not_keep_a_dry_stream_from_its_mending() -
 
 def test_a_stream_is_newer_than_those_of_a_former_life() -> None:
     """Whatever its clock says: that begins anew when the machine does."""
-    before = Forwarding(Hosting(), 0, 1_000)
+    before = Forwarding(ClientTable(), 0, 1_000)
     for now_ms in (5, 5, 6):
         before.begin(now_ms)
     before.add(b"before")
-    after = Forwarding(Hosting(), 0, 2_000)
+    after = Forwarding(ClientTable(), 0, 2_000)
     after.begin(5)
     after.add(b"after")
     assert after.take()[0].stream > before.take()[0].stream

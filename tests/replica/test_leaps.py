@@ -11,11 +11,11 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.log import link
 from replicas.paxos.messages import Accept, Chosen, Refuse
 from replicas.paxos.types import Ballot, Configuration, Durable, Entry, EntryKind, Member, Timing
-from replicas.replica.acquaintance import LATER, REMOVED
 from replicas.replica.admission import Admission
-from replicas.replica.changing import PARTNER_MS, SILENT_MS
 from replicas.replica.core import Replica
-from replicas.replica.messages import ConfirmKeepalive, Forward
+from replicas.replica.known_peers import LATER, REMOVED
+from replicas.replica.peer_messages import ConfirmKeepalive, Forward
+from replicas.replica.reconfiguration import PARTNER_MS, SILENT_MS
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -147,7 +147,7 @@ def test_a_leap_to_the_very_entry_that_takes_one_out_does_not_show_that_the_chan
     page = paxos._log.span(slot + 1, paxos.chosen)
     assert page
     for code in (LATER, REMOVED):
-        objection = core.acquaintance.objection(out, b"%d" % out, core.machine)
+        objection = core.known_peers.objection(out, b"%d" % out, core.machine)
         assert objection is not None
         assert objection.code == code
         kinds, values = bytes([entry.kind for entry in page]), tuple(entry.value for entry in page)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dthreading.wire import messages as wire
-from replicas.replica.leadership import ENDED_AT_ONCE, Leadership, PendingKeepalive
+from replicas.replica.leader_duties import ENDED_AT_ONCE, LeaderDuties, PendingKeepalive
 from replicas.replica.leases import Leases
 from tests.histories import histories
 from tests.replica.harness import TTL_MS, Group
@@ -93,8 +93,8 @@ def test_leases_that_end_in_one_moment_leave_the_leader_time_for_others() -> Non
     replica = group.replicas[leader]
     sessions = [group.open(leader, connection) for connection in range(2 * ENDED_AT_ONCE + 50)]
     # From one moment on, as under a new leader.
-    replica._leadership = leadership = Leadership(
-        replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._silence
+    replica._leadership = leadership = LeaderDuties(
+        replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
     )
     late = group.now_ms + TTL_MS
     assert leadership.expired(late - 1, 0) == []
@@ -114,7 +114,7 @@ def test_a_leader_that_wakes_up_ends_no_lease_before_it_has_heard_what_came_mean
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = Leadership(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._silence)
+    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     woken = group.now_ms + TTL_MS + 10 + 60_000
     assert leadership.expired(woken, 60_000) == []
     assert leadership.heard(PendingKeepalive(None, heard, 1, woken))
@@ -137,7 +137,7 @@ def test_namespaces_that_nobody_uses_any_more_are_put_back_as_many_at_one_look()
         group.say(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
         group.say(leader, connection, wire.Close(session))
     assert len(replica.machine.idle_namespaces) == ENDED_AT_ONCE + 1
-    leadership = Leadership(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._silence)
+    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 
 
@@ -147,7 +147,7 @@ def test_a_session_that_is_silent_for_half_its_lease_is_endangered() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = Leadership(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._silence)
+    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     half = group.now_ms + TTL_MS // 2
     assert leadership.endangered((heard, silent), half) == 0
     assert leadership.endangered((heard, silent), half + 1) == 2

@@ -10,19 +10,19 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from replicas.machine import commands
-from replicas.machine.commands import Admit
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Admit
 from replicas.machine.roster import NEWCOMERS_MAX, Roster
 from replicas.paxos import log
 from replicas.paxos.messages import Chosen
 from replicas.paxos.types import Configuration, Member, Role
-from replicas.replica import changing
-from replicas.replica.acquaintance import LATER, REMOVED
+from replicas.replica import reconfiguration
 from replicas.replica.admission import Admission
-from replicas.replica.changing import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, Learner
-from replicas.replica.messages import Learning, SnapshotPart
-from replicas.replica.snapshots import Fetching
+from replicas.replica.known_peers import LATER, REMOVED
+from replicas.replica.peer_messages import Learning, SnapshotPart
+from replicas.replica.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, Learner
+from replicas.replica.snapshot_policy import SnapshotFetch
 from tests.replica.harness import Group
 
 
@@ -129,7 +129,7 @@ def test_one_that_was_near_and_falls_behind_again_is_not_near() -> None:
     core = made.replicas[leader]
     two = made.join("r2")
     made.pass_ms(200)
-    changing = core._members._changing
+    changing = core._members._reconfiguration
     assert changing is not None
     assert changing.is_near(two, made.now_ms)
     made.held.add(Chosen)
@@ -149,7 +149,7 @@ def test_one_that_loads_a_snapshot_is_not_near_however_few_entries_it_lacks() ->
     made, leader = group(1)
     two = made.join("r2")
     made.pass_ms(200)
-    changing = made.replicas[leader]._members._changing
+    changing = made.replicas[leader]._members._reconfiguration
     assert changing is not None
     assert changing.is_near(two, made.now_ms)
     applied = made.replicas[two].machine.applied
@@ -174,7 +174,7 @@ def test_progress_is_told_with_its_total_its_pace_and_what_is_left() -> None:
 
 
 def test_a_fetched_snapshot_tells_how_much_of_it_is_here() -> None:
-    fetching = Fetching()
+    fetching = SnapshotFetch()
     assert fetching.received == (0, 0)
     fetching.want(1, 1000)
     assert fetching.received == (0, 0)
@@ -318,7 +318,7 @@ def test_of_two_whose_places_are_taken_neither_hands_over_to_the_other() -> None
     other = leader % 3 + 1
     made.join("a", replaces=str(leader))
     made.join("b", replaces=str(other))
-    changing = made.replicas[leader]._members._changing
+    changing = made.replicas[leader]._members._reconfiguration
     assert changing is not None
     third = ({1, 2, 3} - {leader, other}).pop()
     new = changing._with(list(made.replicas[leader].machine.roster.newcomers.values()))
@@ -353,7 +353,7 @@ def test_a_replacement_that_is_decided_just_after_its_newcomer_came_in_by_itself
     new = made.join("new")
     made.pass_ms(2 * PARTNER_MS)
     assert new in made.members(leader)
-    made.replicas[leader]._submit(commands.codec.encode(Admit("new", b"new", old, True)), None)
+    made.replicas[leader]._submit(log_commands.codec.encode(Admit("new", b"new", old, True)), None)
     made.settle()
     made.until_done(leader, "replace", str(old), "new", b"new")
     assert old not in made.members(made.leader())
@@ -370,11 +370,11 @@ def test_one_place_is_taken_once() -> None:
     assert second["refused"]
     assert f"replica 4 at a is about to take the place of replica {old}" in second["say"]
     core = made.replicas[leader]
-    core._submit(commands.codec.encode(Admit("b", b"b", old, True)), None)
+    core._submit(log_commands.codec.encode(Admit("b", b"b", old, True)), None)
     made.settle()
     assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
     assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]
-    new = core._members._changing._with(list(core.machine.roster.newcomers.values()))  # type: ignore[union-attr]
+    new = core._members._reconfiguration._with(list(core.machine.roster.newcomers.values()))  # type: ignore[union-attr]
     assert len(new) == 3
     assert 4 in new
 
@@ -522,7 +522,7 @@ def test_a_newcomer_finds_a_group_of_which_nobody_is_left_whom_it_was_formed_wit
 ) -> None:
     """Wherever in the log its way is interrupted: those that it was told of are known there from the first slot on."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 1)
-    monkeypatch.setattr(changing, "NEAR_ENTRIES", 0)
+    monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two = made.join("r2", replaces="1")
     made.pass_ms(2 * PARTNER_MS)
@@ -546,7 +546,7 @@ def test_a_newcomer_finds_a_group_of_which_nobody_is_left_but_a_former_newcomer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It was away since the other one was still as new as itself: what it knows of members is all past."""
-    monkeypatch.setattr(changing, "NEAR_ENTRIES", 0)
+    monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two, three = made.join("r2", replaces="1"), made.join("r3")
     newcomer = made.replicas[three]
@@ -572,17 +572,17 @@ def test_a_removed_replica_is_told_so_only_when_the_change_is_over() -> None:
     seen = set()
     for _ in range(300):
         made.pass_ms(20)
-        objection = core.acquaintance.objection(1, b"1", core.machine)
+        objection = core.known_peers.objection(1, b"1", core.machine)
         if objection is not None:
             seen.add(objection.code)
-            over = core.paxos.chosen > core.acquaintance.ruling_since
+            over = core.paxos.chosen > core.known_peers.ruling_since
             assert (objection.code == REMOVED) == over
             assert objection.code in {REMOVED, LATER}
     assert REMOVED in seen
     assert made.leader() == two
     assert one.paxos.role is Role.LEARNER
-    assert core.acquaintance.objection(2, b"other", core.machine).code == "wrong_group"  # type: ignore[union-attr]
-    assert core.acquaintance.objection(99, b"from the future", core.machine) is None
+    assert core.known_peers.objection(2, b"other", core.machine).code == "wrong_group"  # type: ignore[union-attr]
+    assert core.known_peers.objection(99, b"from the future", core.machine) is None
 
 
 # --- the roster -------------------------------------------------------------------------------------------------------
@@ -667,7 +667,7 @@ def test_a_stranger_that_is_believed_is_a_reason_for_a_turn() -> None:
     made, leader = group(3)
     core = made.replicas[leader]
     assert not core.due
-    core.acquaintance.met(9, "r9", core.machine)
+    core.known_peers.met(9, "r9", core.machine)
     assert core.due
     links = core.take().links
     assert links is not None

@@ -9,9 +9,9 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.nonces import nonce, process_in
-from replicas.replica.messages import Forward
-from replicas.replica.neighbours import ELSEWHERE_MS
+from replicas.replica.local_sessions import ELSEWHERE_MS
 from replicas.replica.output import ReplicaOutput
+from replicas.replica.peer_messages import Forward
 from tests.replica.harness import TTL_MS, Group
 
 HOME = b"a machine 1"

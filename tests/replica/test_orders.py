@@ -56,7 +56,7 @@ def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
     arguments = (fence,) if kind == "Lock" else (fence, 7)
     group.say(leader, HOLDER, wire.Call(first, 5, 1, 1, "release", arguments, False))
     refused = group.replies(HOLDER)[-1]
-    assert (refused.lane, refused.status, refused.value[0]) == (5, wire.Status.ERROR, "lock_lost")
+    assert (refused.call_slot, refused.status, refused.value[0]) == (5, wire.Status.ERROR, "lock_lost")
     said = [notice for outputs in group.outputs.values() for output in outputs for notice in output.notices]
     assert said.count(f"the lock 'x' of 'test' was taken from session {first} (fence {fence}) by force: somebody") == 3
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply
-from replicas.machine import commands
-from replicas.objects.limits import MACHINE_VERSION
+from replicas.machine import log_commands
+from replicas.objects.machine_limits import MACHINE_VERSION
 from tests.replica.harness import Group
 
 
@@ -21,14 +21,14 @@ def clients(group: Group) -> dict[int, int]:
 
 
 def answers(group: Group, connection: int) -> dict[int, object]:
-    """By lane."""
-    return {said.lane: said.value for said in group.said[connection] if isinstance(said, Reply)}
+    """By call slot."""
+    return {said.call_slot: said.value for said in group.said[connection] if isinstance(said, Reply)}
 
 
 def sets_and_asks(group: Group, number: int, session: int) -> None:
-    """In one breath, on two lanes: as a thread does whose former call was given up."""
-    for lane, operation in enumerate(("set", "is_set")):
-        call = wire.Call(session, lane, 1, 1, operation, (), False)
+    """In one breath, on two call slots: as a thread does whose former call was given up."""
+    for call_slot, operation in enumerate(("set", "is_set")):
+        call = wire.Call(session, call_slot, 1, 1, operation, (), False)
         group.replicas[number].client_said(number, call, codec.encode(call))
     group.settle()
     group.pass_ms(500)
@@ -63,7 +63,7 @@ def test_a_read_waits_for_no_slots_that_a_former_reign_has_left_empty() -> None:
     replica = group.replicas[leader]
     group.isolate(leader)
     replica._to_propose.extend(
-        commands.codec.encode(commands.Expire(900 + number, 1, *replica.paxos.ballot)) for number in range(20)
+        log_commands.codec.encode(log_commands.Expire(900 + number, 1, *replica.paxos.ballot)) for number in range(20)
     )
     group.settle()
     other = successor(group, leader)

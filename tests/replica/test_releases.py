@@ -12,7 +12,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
 from replicas.paxos.messages import Accept
 from replicas.replica import core
-from replicas.replica.releases import HOLD_MS
+from replicas.replica.early_releases import HOLD_MS
 from tests.replica.harness import Group
 
 ANN, BOB = 7, 8
@@ -27,24 +27,24 @@ class Two(Group):
         self.core = self.replicas[self.chief]
         self.at = {ANN: self.chief, BOB: self.chief % 3 + 1 if bob_follows else self.chief}
         self.sessions = {who: self.open(at, who) for who, at in self.at.items()}
-        self.lanes = 0
+        self.call_slots = 0
         for who, at in self.at.items():
             self.attach(at, who, self.sessions[who], kind, *arguments)
         (granted,) = self.call(ANN, "acquire", True, 1)
         self.fence = granted[1][0] if kind == "RLock" else granted[1]
 
     def words(self, who: int, operation: str, *arguments: Any, tell: bool = False, handle: int = 1) -> wire.Call:
-        self.lanes += 1
-        return wire.Call(self.sessions[who], self.lanes, 1, handle, operation, arguments, tell)
+        self.call_slots += 1
+        return wire.Call(self.sessions[who], self.call_slots, 1, handle, operation, arguments, tell)
 
     def call(self, who: int, operation: str, *arguments: Any, **more: Any) -> list[tuple[int, Any]]:
         """What is heard of it while no time passes."""
         call = self.words(who, operation, *arguments, **more)
         self.say(self.at[who], who, call)
-        return self.heard(who, call.lane)
+        return self.heard(who, call.call_slot)
 
-    def heard(self, who: int, lane: int) -> list[tuple[int, Any]]:
-        return [(reply.status, reply.value) for reply in self.replies(who) if reply.lane == lane]
+    def heard(self, who: int, call_slot: int) -> list[tuple[int, Any]]:
+        return [(reply.status, reply.value) for reply in self.replies(who) if reply.call_slot == call_slot]
 
     def release(self) -> list[tuple[int, Any]]:
         return self.call(ANN, "release", self.fence, tell=True)
@@ -62,7 +62,7 @@ def test_it_shares_the_sync_of_the_next_command() -> None:
     assert two.release() == [EARLY]
     assert two.syncs() == before
     assert two.call(ANN, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
-    assert two.heard(ANN, two.lanes - 1) == [EARLY, DONE]
+    assert two.heard(ANN, two.call_slots - 1) == [EARLY, DONE]
     assert two.syncs() == before + 1
 
 
@@ -72,9 +72,9 @@ def test_alone_it_goes_after_a_moment() -> None:
     assert two.core.wake_ms == two.now_ms + HOLD_MS
     assert not two.core.wants_turn
     two.pass_ms(HOLD_MS - 1, step_ms=1)
-    assert two.heard(ANN, two.lanes) == [EARLY]
+    assert two.heard(ANN, two.call_slots) == [EARLY]
     two.pass_ms(1, step_ms=1)
-    assert two.heard(ANN, two.lanes) == [EARLY, DONE]
+    assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
 
 
 def test_further_releases_do_not_put_the_first_off() -> None:
@@ -84,14 +84,14 @@ def test_further_releases_do_not_put_the_first_off() -> None:
     two.pass_ms(HOLD_MS - 1, step_ms=1)
     assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [EARLY]
     two.pass_ms(1, step_ms=1)
-    assert two.heard(ANN, two.lanes) == [EARLY, DONE]
+    assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
 
 
 def test_it_goes_at_once_when_somebody_waits() -> None:
     two = Two()
     assert two.call(BOB, "acquire", True, 1) == []
     assert two.release() == [EARLY, DONE]
-    assert two.heard(BOB, two.lanes - 1) == [(Status.OK, two.fence + 1)]
+    assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
 
 
 def test_also_when_that_one_was_still_on_its_way() -> None:
@@ -101,9 +101,9 @@ def test_also_when_that_one_was_still_on_its_way() -> None:
     assert two.release() == [EARLY]
     two.held = set()
     two.settle()
-    assert two.heard(BOB, two.lanes - 1) or two.core.wake_ms == two.now_ms
+    assert two.heard(BOB, two.call_slots - 1) or two.core.wake_ms == two.now_ms
     two.settle()
-    assert two.heard(BOB, two.lanes - 1) == [(Status.OK, two.fence + 1)]
+    assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
 
 
 @pytest.mark.parametrize("bob_follows", [False, True])
@@ -207,9 +207,9 @@ def test_a_client_that_is_far_ahead_waits(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_copy_is_not_held_twice() -> None:
     two = Two()
     two.release()
-    two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.lanes, 1, 1, "release", (two.fence,), True))
+    two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
     assert two.call(BOB, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
-    assert Reply(two.lanes - 1, 1, *DONE) in two.replies(ANN)
+    assert Reply(two.call_slots - 1, 1, *DONE) in two.replies(ANN)
 
 
 def test_of_two_threads_that_release_one_hold_the_second_hears_the_log() -> None:

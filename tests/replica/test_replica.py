@@ -9,7 +9,7 @@ from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
 from replicas.paxos.types import Ballot, Timing
 from replicas.replica.forwarding import RETRY_MS
-from replicas.replica.messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
+from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -113,7 +113,7 @@ def test_a_gap_is_closed_at_once_when_something_comes_after_it() -> None:
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
-def test_a_copy_is_answered_from_the_lane_and_happens_once() -> None:
+def test_a_copy_is_answered_from_the_call_slot_and_happens_once() -> None:
     """Sent to two replicas, across a reconnect: one grant, two answers."""
     group = Group()
     leader = group.leader()
@@ -390,7 +390,7 @@ def test_a_read_sees_what_its_own_session_did_before_it() -> None:
         call = wire.Call(session, number, 1, 1, operation, (), False)
         replica.client_said(7, call, wire_bytes(call))
     group.settle()
-    assert {reply.lane: reply.value for reply in group.replies(7)} == {1: None, 2: True}
+    assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
 
 def test_a_leader_cut_off_from_its_quorum_answers_no_read() -> None:
@@ -420,8 +420,8 @@ def test_no_end_of_a_leadership_loses_a_read(when: str, successor: str) -> None:
     group.attach(leader, 7, session, "Event")
     replica = group.replicas[leader]
     group.held = {paxos.Accepted}
-    for lane, operation in ((1, "set"), (2, "is_set")):
-        call = wire.Call(session, lane, 1, 1, operation, (), False)
+    for call_slot, operation in ((1, "set"), (2, "is_set")):
+        call = wire.Call(session, call_slot, 1, 1, operation, (), False)
         replica.client_said(7, call, wire_bytes(call))
     group.settle()
     answers = [(source, message) for source, _, message in group.queue]
@@ -443,7 +443,7 @@ def test_no_end_of_a_leadership_loses_a_read(when: str, successor: str) -> None:
     group.held = set()
     group.settle()
     group.pass_ms(5_000)
-    assert {reply.lane: reply.value for reply in group.replies(7)} == {1: None, 2: True}
+    assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
 
 def test_a_read_of_a_connection_that_has_ended_brings_that_connection_not_back() -> None:
@@ -543,7 +543,7 @@ def wire_bytes(message: wire.Message) -> bytes:
     return codec.encode(message)
 
 
-def test_a_client_with_more_on_its_way_than_its_lanes_allow_is_hung_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_with_more_on_its_way_than_its_call_slots_allow_is_hung_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """Up to the limit it is served as anybody; what it said before stays on its way."""
     monkeypatch.setattr("replicas.replica.core.PENDING_PER_CONNECTION_MAX", 5)
     group = Group()
@@ -551,8 +551,8 @@ def test_a_client_with_more_on_its_way_than_its_lanes_allow_is_hung_up(monkeypat
     session = group.open(leader, 7)
     group.attach(leader, 7, session)
     group.held = {paxos.Accept}
-    for lane in range(5):
-        group.say(leader, 7, wire.Call(session, lane, 1, 1, "acquire", (False, 1), False))
+    for call_slot in range(5):
+        group.say(leader, 7, wire.Call(session, call_slot, 1, 1, "acquire", (False, 1), False))
     assert 7 not in group.hung_up
     group.say(leader, 7, wire.Call(session, 5, 1, 1, "acquire", (False, 1), False))
     assert "PENDING_PER_CONNECTION_MAX = 5" in group.hung_up[7]

@@ -37,11 +37,11 @@ class Two:
     def attach(self, connection: int, handle: int, name: str, kind: str, *arguments: Any) -> None:
         self.say(connection, wire.Attach(self.sessions[connection], handle, "test", name, kind, arguments, 0, True))
 
-    def call(self, connection: int, lane: int, handle: int, operation: str, *arguments: Any) -> Any:
+    def call(self, connection: int, call_slot: int, handle: int, operation: str, *arguments: Any) -> Any:
         """The answer; None: it waits, or answers nothing."""
-        number = self.numbers[connection, lane] = self.numbers.get((connection, lane), 0) + 1
+        number = self.numbers[connection, call_slot] = self.numbers.get((connection, call_slot), 0) + 1
         before = len(self.group.replies(connection))
-        call = wire.Call(self.sessions[connection], lane, number, handle, operation, arguments, False)
+        call = wire.Call(self.sessions[connection], call_slot, number, handle, operation, arguments, False)
         slot = self.core.machine.applied
         self.say(connection, call)
         replies = self.group.replies(connection)[before:]
@@ -49,7 +49,7 @@ class Two:
         if refused:
             assert self.core.machine.applied - slot <= 1, "but for an acknowledgement the log has heard nothing"
             return refused[0].value[1]
-        return next((reply.value for reply in replies if (reply.lane, reply.number) == (lane, number)), None)
+        return next((reply.value for reply in replies if (reply.call_slot, reply.number) == (call_slot, number)), None)
 
 
 def test_waiters_beyond_the_limit_are_refused_and_the_lock_goes_on() -> None:
@@ -57,11 +57,11 @@ def test_waiters_beyond_the_limit_are_refused_and_the_lock_goes_on() -> None:
     for connection in (ANN, BOB):
         two.attach(connection, 1, "x", "Lock")
     fence = two.call(BOB, 1, 1, "acquire", True, 1)
-    assert [two.call(ANN, lane, 1, "acquire", True, lane) for lane in (1, 2)] == [None, None]
+    assert [two.call(ANN, call_slot, 1, "acquire", True, call_slot) for call_slot in (1, 2)] == [None, None]
     why = two.call(ANN, 3, 1, "acquire", True, 3)
     assert why.startswith("waiters_per_namespace_max = 2 is reached in namespace 'test'")
     assert two.call(BOB, 1, 1, "release", fence) is None
-    assert [reply.lane for reply in two.group.replies(ANN) if reply.status == wire.Status.OK] == [1]
+    assert [reply.call_slot for reply in two.group.replies(ANN) if reply.status == wire.Status.OK] == [1]
     assert two.call(ANN, 3, 1, "acquire", True, 3) is None, "one waits now, so there is room for another"
     assert two.core.machine.registry.usages["test"].waiters == 2
 
@@ -105,8 +105,8 @@ def test_an_item_that_waits_for_room_counts() -> None:
     """The replicas keep it as they keep those that are in."""
     two = Two(queued_bytes_per_session_max=100)
     two.attach(ANN, 1, "x", "Queue", 1, False)
-    for lane, size in ((1, 1), (2, 99)):
-        assert two.call(ANN, lane, 1, "put", True, bytes(size)) is None
+    for call_slot, size in ((1, 1), (2, 99)):
+        assert two.call(ANN, call_slot, 1, "put", True, bytes(size)) is None
     assert "queued_bytes_per_session_max = 100" in two.call(ANN, 3, 1, "put", True, b"more")
     two.say(ANN, wire.Withdraw(two.sessions[ANN], 2, 1, False))
     assert two.core.machine.registry.usages["test"].putters == {two.sessions[ANN]: 1}
@@ -183,7 +183,7 @@ def test_who_says_again_what_may_be_in_the_log_is_not_refused() -> None:
     assert two.group.replies(9)[-1].value[0] == "limit"
 
 
-def test_a_refusal_still_says_that_the_lanes_former_item_has_come() -> None:
+def test_a_refusal_still_says_that_the_call_slots_former_item_has_come() -> None:
     """A client counts on it. Else the item would go back when its session ends, and be handed out twice."""
     two = Two(queued_bytes_per_namespace_max=10)
     for connection in (ANN, BOB):

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 from dthreading.wire import messages as wire
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.types import Ballot
 from replicas.paxos.values import Entry, EntryKind, encode_ballot
-from replicas.replica.leadership import PendingKeepalive
-from replicas.replica.silence import Silence
+from replicas.replica.last_heard import LastHeard
+from replicas.replica.leader_duties import PendingKeepalive
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -28,7 +28,7 @@ class Log:
 
     def __init__(self) -> None:
         self.machine = Machine()
-        self.silence = Silence(self.machine)
+        self.silence = LastHeard(self.machine)
         self.now_ms = 0
 
     def applies(self, kind: EntryKind, value: bytes) -> None:
@@ -40,11 +40,11 @@ class Log:
         self.silence.tick(at_ms)
 
     def opens(self) -> int:
-        self.applies(EntryKind.COMMAND, commands.codec.encode(wire.Open(b"nonce", TTL_MS, "test", "a test")))
+        self.applies(EntryKind.COMMAND, log_commands.codec.encode(wire.Open(b"nonce", TTL_MS, "test", "a test")))
         return next(iter(self.machine.sessions))
 
     def hears(self, round: int, *sessions: int) -> None:
-        self.applies(EntryKind.COMMAND, commands.codec.encode(commands.Hears(sessions, round, 1)))
+        self.applies(EntryKind.COMMAND, log_commands.codec.encode(log_commands.Hears(sessions, round, 1)))
 
 
 def test_the_dead_keep_their_deadline_under_the_next_leaders() -> None:
@@ -85,7 +85,7 @@ def test_a_new_leader_acknowledges_nobody_of_whom_the_log_does_not_know() -> Non
     keepalive = PendingKeepalive(None, session, 1, group.now_ms)
     assert not leadership.heard(keepalive)
     (body,) = leadership.news()
-    assert commands.codec.decode(body) == commands.Hears((session,), *replica.paxos.ballot)
+    assert log_commands.codec.decode(body) == log_commands.Hears((session,), *replica.paxos.ballot)
     replica._submit(body, None)
     group.settle()
     assert leadership.heard(keepalive)
@@ -121,7 +121,7 @@ def test_a_replica_that_starts_takes_everybody_for_heard_of() -> None:
     log = Log()
     log.leads(1, 0)
     session = log.opens()
-    log.silence = Silence(log.machine)
+    log.silence = LastHeard(log.machine)
     log.hears(1)
     log.leads(2, 1000)
     log.hears(2)
@@ -137,4 +137,4 @@ def test_the_end_of_a_reign_is_dated_after_it() -> None:
     before_ms = group.now_ms
     group.pass_ms(20)
     for replica in group.replicas.values():
-        assert replica._silence.since_ms(session, before_ms + 999) > before_ms
+        assert replica._last_heard.since_ms(session, before_ms + 999) > before_ms

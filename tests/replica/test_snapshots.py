@@ -14,10 +14,10 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
 from replicas.paxos.types import Ballot
-from replicas.replica import snapshots
-from replicas.replica.messages import SnapshotPart, SnapshotRequest
+from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk
-from replicas.replica.snapshots import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, Cutting, Fetching
+from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest
+from replicas.replica.snapshot_policy import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, SnapshotCut, SnapshotFetch
 from tests.replica.harness import Group
 
 # --- our own ----------------------------------------------------------------------------------------------------------
@@ -25,7 +25,7 @@ from tests.replica.harness import Group
 
 @pytest.mark.parametrize(("size", "count"), [(10, ENTRIES), (LOG_BYTES // 8, 8), (LOG_BYTES + 1, 1)])
 def test_a_snapshot_is_due_after_so_many_entries_or_so_many_bytes(size: int, count: int) -> None:
-    cutting = Cutting(0)
+    cutting = SnapshotCut(0)
     for _ in range(count - 1):
         cutting.applied(size)
     assert not cutting.busy
@@ -35,8 +35,8 @@ def test_a_snapshot_is_due_after_so_many_entries_or_so_many_bytes(size: int, cou
 
 def _filled(monkeypatch: pytest.MonkeyPatch) -> tuple[Group, int]:
     """A group whose snapshots are due every 20 entries, in slices of a few bytes; and its leader."""
-    monkeypatch.setattr(snapshots, "ENTRIES", 20)
-    monkeypatch.setattr(snapshots, "SLICE_BYTES", 10)
+    monkeypatch.setattr(snapshot_policy, "ENTRIES", 20)
+    monkeypatch.setattr(snapshot_policy, "SLICE_BYTES", 10)
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -80,7 +80,7 @@ def test_it_carries_the_promise_and_not_the_ballot_in_force(monkeypatch: pytest.
     core = group.replicas[leader]
     promised = Ballot(core.paxos.promised.round + 5, core.paxos.promised.replica)
     core.paxos._promise_at_least(promised)
-    cutting = Cutting(0)
+    cutting = SnapshotCut(0)
     cutting.applied(LOG_BYTES)
     (begun,) = cutting.work(core.machine, core.paxos)
     assert isinstance(begun, BeginSnapshot)
@@ -91,7 +91,7 @@ def test_what_comes_while_one_is_written_counts_for_the_next(monkeypatch: pytest
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     group.settle()
-    cutting = Cutting(0)
+    cutting = SnapshotCut(0)
     for _ in range(20):
         cutting.applied(1)
     assert [type(work) for work in cutting.work(core.machine, core.paxos)] == [BeginSnapshot]
@@ -120,7 +120,7 @@ def test_the_log_is_forgotten_only_up_to_a_snapshot_that_is_on_disk(monkeypatch:
 def test_a_state_that_was_exchanged_has_no_snapshot_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
-    cutting = Cutting(0)
+    cutting = SnapshotCut(0)
     cutting.applied(LOG_BYTES)
     cutting.work(core.machine, core.paxos)
     cutting.applied(LOG_BYTES - 1)
@@ -140,7 +140,7 @@ def part(slot: int, offset: int, data: bytes, *, last: bool = False, total: int 
 
 
 def test_parts_are_asked_for_one_after_the_other() -> None:
-    fetching = Fetching()
+    fetching = SnapshotFetch()
     assert fetching.want(2, 0) == [(2, SnapshotRequest(0, 0))]
     first, second = part(50, 0, b"abc", total=5), part(50, 3, b"de", last=True, total=5)
     assert fetching.came(2, first, 10, 1) == ([KeepSnapshotPart(2, first)], [(2, SnapshotRequest(50, 3))])
@@ -152,7 +152,7 @@ def test_parts_are_asked_for_one_after_the_other() -> None:
 
 def test_a_part_that_does_not_come_is_given_up_after_a_while() -> None:
     """And all begins anew: its peer may have another by now."""
-    fetching = Fetching()
+    fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.came(2, part(50, 0, b"abc"), 10, 5)
     assert fetching.want(2, 5 + PART_RETRY_MS - 1) == []
@@ -162,7 +162,7 @@ def test_a_part_that_does_not_come_is_given_up_after_a_while() -> None:
 
 
 def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together() -> None:
-    fetching = Fetching()
+    fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.came(2, part(50, 0, b"abc"), 10, 1)
     newer = part(60, 0, b"xyz")
@@ -176,7 +176,7 @@ def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together()
     "wrong", [part(50, 4, b"x"), part(50, 2, b"x"), part(51, 3, b"x"), part(10, 0, b"x"), part(9, 0, b"x")]
 )
 def test_what_does_not_continue_or_is_behind_us_is_not_kept(wrong: SnapshotPart) -> None:
-    fetching = Fetching()
+    fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.came(2, part(50, 0, b"abc"), 10, 1)
     assert fetching.came(2, wrong, 10, 2) == ([], [])
@@ -187,7 +187,7 @@ def test_whatever_gets_lost_doubled_or_mixed_a_whole_is_one_snapshot_without_a_g
     """Two peers, each with a new snapshot now and then; parts that get lost, come twice or late."""
     luck = random.Random(3)
     peers = {2: (40, luck.randbytes(40)), 3: (45, luck.randbytes(70))}
-    fetching, now_ms, wholes = Fetching(), 0, 0
+    fetching, now_ms, wholes = SnapshotFetch(), 0, 0
     kept: list[SnapshotPart] = []
     late: list[tuple[int, SnapshotPart]] = []
     asked: list[tuple[int, SnapshotRequest]] = []

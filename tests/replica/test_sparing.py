@@ -8,7 +8,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.nonces import marked, nonce
-from replicas.replica import sparing
+from replicas.replica import grace_period
 from tests.replica.harness import TTL_MS, Group
 
 
@@ -91,7 +91,7 @@ def test_who_is_not_spared(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     elif why == "it holds nothing":
         clients.group.say(clients.leader, 7, wire.Call(clients.holder, 0, 2, 1, "release", (None,), False))
     else:
-        monkeypatch.setattr(sparing, "SPARED_MS_MAX", TTL_MS // 2)
+        monkeypatch.setattr(grace_period, "SPARED_MS_MAX", TTL_MS // 2)
     clients.leases_pass((clients.leader, 8, other))
     assert not clients.lives
 

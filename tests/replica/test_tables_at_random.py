@@ -12,11 +12,11 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from replicas.replica.client_table import ClientTable
 from replicas.replica.forwarding import Forwarding, Streams
-from replicas.replica.hosting import Hosting
-from replicas.replica.messages import Forward, SnapshotPart, SnapshotRequest
 from replicas.replica.output import KeepSnapshotPart
-from replicas.replica.snapshots import PART_RETRY_MS, Fetching
+from replicas.replica.peer_messages import Forward, SnapshotPart, SnapshotRequest
+from replicas.replica.snapshot_policy import PART_RETRY_MS, SnapshotFetch
 from tests.histories import histories
 
 quickly = settings(derandomize=True, database=None, max_examples=150, deadline=None)
@@ -29,7 +29,7 @@ class Clients:
     """A hosting, and what a plain list of what has happened says of it."""
 
     def __init__(self) -> None:
-        self.hosting = Hosting()
+        self.hosting = ClientTable()
         self.connections = list(range(1, 5))
         """Those that are there; one that has ended is never heard of again."""
         self.where: dict[int, int] = {}
@@ -99,7 +99,7 @@ def test_who_is_connected_where(steps: list[tuple[str, int, int]]) -> None:
 def test_a_leader_takes_no_word_before_those_that_were_said_before_it(steps: list[tuple[str, int]]) -> None:
     """Of each life of a follower, whatever gets lost on the way, and however the lives before it ended."""
     streams, now_ms, said = Streams(), 1_000, 0
-    hosting = Hosting()
+    hosting = ClientTable()
     forwarding = Forwarding(hosting, now_ms, now_ms)
     forwarding.begin(now_ms)
     born = taken = applied = lost = 0
@@ -113,7 +113,7 @@ def test_a_leader_takes_no_word_before_those_that_were_said_before_it(steps: lis
             case "begin":
                 forwarding.begin(now_ms)
             case "restart":
-                hosting = Hosting()
+                hosting = ClientTable()
                 forwarding = Forwarding(hosting, now_ms, now_ms)
                 forwarding.begin(now_ms)
                 born = taken = applied = said
@@ -143,7 +143,7 @@ def part(slot: int, offset: int) -> SnapshotPart:
 @given(histories(st.tuples(st.sampled_from(["want", "answer", "answer", "stray", "newer", "late"]), SMALL), 40))
 def test_what_is_kept_of_a_snapshot_is_of_one_and_without_a_gap(steps: list[tuple[str, int]]) -> None:
     """Parts may come late, twice, and of another snapshot than was asked for."""
-    fetching, now_ms, newest = Fetching(), 0, 10
+    fetching, now_ms, newest = SnapshotFetch(), 0, 10
     asked: list[SnapshotRequest] = []
     kept: tuple[int, int] | None = None
     for what, number in steps:

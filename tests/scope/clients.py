@@ -67,7 +67,7 @@ class ClientFacts(NamedTuple):
     holds: int
     """The fence of what it may believe to hold; 0: nothing."""
     wants: tuple[int, int] | None
-    """(lane, number) of the call that its caller waits in."""
+    """(call_slot, number) of the call that its caller waits in."""
     withdrawn: bool
     over: bool
     """Its session is lost, or its lease has lapsed."""
@@ -166,8 +166,8 @@ class ClientProcess(Process):
                 outputs.append(Output(live.replica, Said(live.connection, message)))
         return outputs
 
-    def _begin(self, live: Client, operation: str, arguments: tuple[Any, ...], manner: Any) -> None:
-        call = live.call = PendingCall(live.target, operation, arguments, manner)
+    def _begin(self, live: Client, operation: str, arguments: tuple[Any, ...], policy: Any) -> None:
+        call = live.call = PendingCall(live.target, operation, arguments, policy)
         assert live.session.begin(call)
 
     def _connect(self, live: Client, replica: int, outputs: list[Output]) -> None:
@@ -187,20 +187,20 @@ class ClientProcess(Process):
             return
         live.call = None
         assert call.error is None
-        lane = call.lane.index if call.lane is not None else -1
+        call_slot = call.call_slot.index if call.call_slot is not None else -1
         if call.lost:
-            live.told.append((lane, call.number, "lost", 0))
+            live.told.append((call_slot, call.number, "lost", 0))
             return
         if call.status == Status.ERROR:
-            live.told.append((lane, call.number, str(call.value[0]), 0))
+            live.told.append((call_slot, call.number, str(call.value[0]), 0))
         elif call.operation == "release":
-            live.told.append((lane, call.number, "released", 0))
+            live.told.append((call_slot, call.number, "released", 0))
         elif call.value is False:
-            live.told.append((lane, call.number, "in vain", 0))
+            live.told.append((call_slot, call.number, "in vain", 0))
         else:
-            live.told.append((lane, call.number, "granted", call.value))
+            live.told.append((call_slot, call.number, "granted", call.value))
             live.fence = call.value
-        if call.lane is not None:
+        if call.call_slot is not None:
             live.session.finish(call)
 
     def _quiet(self, live: Client) -> None:
@@ -208,9 +208,9 @@ class ClientProcess(Process):
         lease = live.session._lease
         lease.beat, lease._beats, lease.keepalive_at = 0, {}, float("inf")
         live.session.news.clear()
-        for lane in live.session._lanes.all():
-            if lane.call is not None and lane.call.finished:
-                lane.call = None  # nobody looks at it again
+        for call_slot in live.session._call_slots.all():
+            if call_slot.call is not None and call_slot.call.finished:
+                call_slot.call = None  # nobody looks at it again
 
     # --- what may happen
 
@@ -252,8 +252,8 @@ class ClientProcess(Process):
     def facts(self, live: Client) -> ClientFacts:
         call = live.call
         wants = None
-        if call is not None and call.lane is not None:
-            wants = (call.lane.index, call.number)
+        if call is not None and call.call_slot is not None:
+            wants = (call.call_slot.index, call.number)
         holds = live.fence if live.fence and live.now < LAPSED and not live.session.over else 0
         over = live.session.over or live.now == LAPSED
         withdrawn = call is not None and call.withdrawn

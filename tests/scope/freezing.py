@@ -22,8 +22,8 @@ from replicas.paxos.types import Configuration, Timing
 
 _VALUES = (
     "replicas.paxos.",
-    "replicas.machine.commands",
-    "replicas.replica.messages",
+    "replicas.machine.log_commands",
+    "replicas.replica.peer_messages",
     "dthreading.wire.",
     "tests.scope.",
 )

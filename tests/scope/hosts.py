@@ -13,14 +13,14 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dthreading.wire import codec
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member, Role
 from replicas.paxos.types import Output as PaxosOutput
 from replicas.paxos.values import encode_ballot
 from replicas.replica.core import Replica
 from replicas.replica.leases import Leases
-from replicas.replica.messages import Forward
+from replicas.replica.peer_messages import Forward
 from tests.scope.clients import LOG_PLACE, REPLICA_PLACES, ClientProcess, Lapsed, LockScope, Said
 from tests.scope.oracle import Oracle, View
 from tests.scope.places import Output, Process
@@ -38,7 +38,7 @@ class Proposed(NamedTuple):
     value: bytes
 
     def __str__(self) -> str:
-        return f"{commands.codec.decode(self.value)!r} at {self.ballot.round}.{self.ballot.replica}"
+        return f"{log_commands.codec.decode(self.value)!r} at {self.ballot.round}.{self.ballot.replica}"
 
 
 class Reigns(NamedTuple):
@@ -58,7 +58,7 @@ class Chosen(NamedTuple):
     view: View
 
     def __str__(self) -> str:
-        what = "LEADS" if self.kind == EntryKind.LEADS else repr(commands.codec.decode(self.value))
+        what = "LEADS" if self.kind == EntryKind.LEADS else repr(log_commands.codec.decode(self.value))
         return f"chosen {what}"
 
 
@@ -70,7 +70,7 @@ class Passed(NamedTuple):
     forward: Forward
 
     def __str__(self) -> str:
-        return f"passed on {[commands.codec.decode(body) for body in self.forward.bodies]}"
+        return f"passed on {[log_commands.codec.decode(body) for body in self.forward.bodies]}"
 
 
 class Deposed(NamedTuple):
@@ -302,7 +302,7 @@ def sight(machine: Machine) -> View:
     in_force = (machine.ballot_in_force[0], machine.ballot_in_force[1])
     if lock is None:
         return View(0, 0, (), epochs, in_force)
-    line = tuple((waiter.session, waiter.lane, waiter.number) for waiter in lock.waiting)
+    line = tuple((waiter.session, waiter.call_slot, waiter.number) for waiter in lock.waiting)
     return View(lock.owner or 0, lock.fence, line, epochs, in_force)
 
 

@@ -26,11 +26,11 @@ def judge(facts: tuple[Any, ...]) -> None:
             f"client {client.session} believes that it holds fence {client.holds}, and {log.view} is the truth"
         )
     for client in clients:
-        for lane, number, how, value in client.told:
-            if lane < 0:  # its time was up before it could be sent
+        for call_slot, number, how, value in client.told:
+            if call_slot < 0:  # its time was up before it could be sent
                 assert how == "in vain"
                 continue
-            decided = outcomes.get((client.session, lane, number))
+            decided = outcomes.get((client.session, call_slot, number))
             if how != "lost":
                 assert decided is not None, f"client {client.session} was told {how}, of a call that is in no log"
                 assert decided == (how, value) or (how == "runtime" and decided == WITHDRAWN), (

@@ -10,14 +10,14 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from dthreading.wire import messages as wire
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.paxos.values import EntryKind, decode_ballot
 
 WAITS = ("waits", 0)
 WITHDRAWN = ("withdrawn", 0)
 
 Name = tuple[int, int, int]
-"""(session, lane, number) of a call."""
+"""(session, call slot, number) of a call."""
 
 
 class View(NamedTuple):
@@ -54,8 +54,8 @@ class Oracle:
         if kind == EntryKind.LEADS:
             self.in_force = max(self.in_force, tuple(decode_ballot(value)))
             return
-        match commands.codec.decode(value):
-            case commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
+        match log_commands.codec.decode(value):
+            case log_commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
                 if self.epochs.get(session) == epoch and (round, replica) == self.in_force:
                     self._end(session)
             case wire.Close(session=session):
@@ -69,20 +69,20 @@ class Oracle:
             case wire.Withdraw() as withdraw if withdraw.session in self.epochs:
                 self._withdraw(withdraw)
 
-    def _is_new(self, session: int, lane: int, number: int) -> bool:
+    def _is_new(self, session: int, call_slot: int, number: int) -> bool:
         """Whether nothing of that number, or a higher one, was seen. Then it is, and what stood there has gone."""
-        before = self.numbers.get((session, lane), 0)
+        before = self.numbers.get((session, call_slot), 0)
         if number <= before:
             return False
-        self.numbers[session, lane] = number
-        old = (session, lane, before)
+        self.numbers[session, call_slot] = number
+        old = (session, call_slot, before)
         if old in self.line:
             self.line.remove(old)
             self.outcomes[old] = WITHDRAWN
         return True
 
     def _call(self, call: Any) -> None:
-        name = (call.session, call.lane, call.number)
+        name = (call.session, call.call_slot, call.number)
         if not self._is_new(*name):
             return
         if call.operation == "acquire":
@@ -106,7 +106,7 @@ class Oracle:
             self.outcomes[self.holder] = ("granted", self.fence)
 
     def _withdraw(self, withdraw: Any) -> None:
-        name = (withdraw.session, withdraw.lane, withdraw.number)
+        name = (withdraw.session, withdraw.call_slot, withdraw.number)
         if self._is_new(*name):
             self.outcomes[name] = WITHDRAWN
             return

@@ -114,13 +114,13 @@ class Raw:
         self.say(attach)
         return self._handle
 
-    def call(self, handle: int, operation: str, *arguments: object, lane: int = 0) -> object:
+    def call(self, handle: int, operation: str, *arguments: object, call_slot: int = 0) -> object:
         """One call and its answer."""
         self.number += 1
-        self.say(Call(self.session, lane, self.number, handle, operation, arguments, False))
+        self.say(Call(self.session, call_slot, self.number, handle, operation, arguments, False))
         while True:
             reply = self.expect(Reply)
-            if (reply.lane, reply.number) == (lane, self.number):
+            if (reply.call_slot, reply.number) == (call_slot, self.number):
                 assert reply.status == Status.OK, reply
                 return reply.value
 

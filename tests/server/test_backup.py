@@ -15,12 +15,12 @@ from typing import cast
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.backups import CHECKSUM_BYTES, PART_BYTES, Backup, Checking, sealed
+from dthreading.wire.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, Checking, sealed
 from dthreading.wire.messages import Answer, Call, Query, Reply
 from dthreading.wire.rights import OPERATOR, Rights
-from replicas.daemon.disk.backups import Backups
-from replicas.daemon.disk.founding import FENCE_LEAP, FENCES_PER_S, fence_floor
-from replicas.daemon.disk.snapshotting import SnapshotKeeper
+from replicas.daemon.disk.backup_sender import Backups
+from replicas.daemon.disk.new_group import FENCE_LEAP, FENCES_PER_S, fence_floor
+from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage
@@ -29,7 +29,7 @@ from tests.server.cluster import Cluster, Node
 from tests.server.raw import Raw
 from tests.system.programs import Programs
 
-LANES = 100
+CALL_SLOTS = 100
 """Calls on their way at one time."""
 
 
@@ -86,7 +86,7 @@ def test_a_backup_is_of_one_moment_while_others_go_on(three: Cluster, tmp_path: 
         client.call(client.attach("Event", "set"), "set")
         given = client.attach("Queue", "given", 0, False)
         puts(client, [given], 7)
-        client.call(given, "get", True, lane=1)
+        client.call(given, "get", True, call_slot=1)
         worker = threading.Thread(target=work)
         worker.start()
         three.until(lambda: any(known["size"] > 10 for known in three.leader().ask("locks", "second")))
@@ -145,8 +145,8 @@ def test_each_object_comes_back(three: Cluster, tmp_path: Path, count: int) -> N
 def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tuple[object, ...]]) -> list[object]:
     """One call of each of so many queues; the answers."""
     answers: list[object] = []
-    for start in range(0, count, LANES):
-        numbers = range(start, min(start + LANES, count))
+    for start in range(0, count, CALL_SLOTS):
+        numbers = range(start, min(start + CALL_SLOTS, count))
         calls = [
             Call(
                 client.session,

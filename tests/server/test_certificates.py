@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.rights import Rights
-from replicas.daemon.sockets.issued import Names
+from replicas.daemon.sockets.ca_certificates import Names
 from tests.server.authority import Authority
 from tests.server.cluster import ROOT, Cluster
 

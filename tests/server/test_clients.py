@@ -34,7 +34,7 @@ from dthreading.wire.messages import (
     Status,
     Welcome,
 )
-from replicas.daemon.journal import LogLimiter
+from replicas.daemon.log_output import LogLimiter
 from replicas.daemon.loop import Loop
 from replicas.daemon.sockets import clients as clients_module
 from replicas.daemon.sockets import connections as connections_module

@@ -8,7 +8,7 @@ import sys
 
 SEARCHED = """
 import gc, sys, weakref
-from replicas.daemon.collecting import PIECE, search
+from replicas.daemon.garbage_collector import PIECE, search
 
 class Node:
     def __init__(self, parent=None): self.parent, self.children = parent, []
@@ -57,7 +57,7 @@ print("fine")
 
 THRESHOLD = """
 import gc
-from replicas.daemon import collecting
+from replicas.daemon import garbage_collector
 
 class Loop:
     later = []
@@ -72,7 +72,7 @@ def ring():
     return first
 
 loop = Loop()
-watch = collecting.Collecting(loop)
+watch = garbage_collector.GarbageCollector(loop)
 watch.start()
 watch.look()
 assert not loop.later, "nothing has grown since"
@@ -83,7 +83,7 @@ for round in range(60):
     watch.look()
     while loop.later: loop.later.pop()()
     most = max(most, gc.get_freeze_count())
-assert most < 3 * collecting.SLACK, most
+assert most < 3 * garbage_collector.SLACK, most
 watch.stop()
 print("fine")
 """

@@ -14,7 +14,7 @@ import pytest
 
 from dthreading.wire.processes import home
 from replicas.daemon.loop import Loop
-from replicas.daemon.neighbours.deaths import Deaths
+from replicas.daemon.neighbours.process_watch import ProcessWatch
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def test_a_death_is_told_once(
     died: asyncio.Queue[int] = asyncio.Queue()
 
     async def watch() -> None:
-        deaths = Deaths(asyncio.get_running_loop(), 3, died.put_nowait)  # type: ignore[arg-type]
+        deaths = ProcessWatch(asyncio.get_running_loop(), 3, died.put_nowait)  # type: ignore[arg-type]
         deaths.watch({1: child.pid, 2: os.getpid(), 3: child.pid, 4: child.pid})
         deaths.watch({1: 0})
         assert child.stdin is not None
@@ -61,7 +61,7 @@ def test_what_the_kernel_refuses_is_left_to_the_lease(monkeypatch: pytest.Monkey
     monkeypatch.setattr(os, "pidfd_open", refuses)
 
     async def watch() -> None:
-        Deaths(asyncio.get_running_loop(), 3, lambda _: pytest.fail("nobody knows")).watch({1: 1})  # type: ignore[arg-type]
+        ProcessWatch(asyncio.get_running_loop(), 3, lambda _: pytest.fail("nobody knows")).watch({1: 1})  # type: ignore[arg-type]
         await asyncio.sleep(0)
 
     with asyncio.Runner(loop_factory=Loop) as runner:

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from dthreading.config import Settings
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.connection.client import Client
 from dthreading.session import ACQUIRE, RELEASE, Target
 from dthreading.wire.messages import Lifetime
@@ -115,4 +115,4 @@ def test_a_large_item_passes_a_forwarded_port_in_one_piece(one: Cluster, relay: 
 
 
 def test_an_operator_asks_through_a_forwarded_port(one: Cluster, relay: Relay) -> None:
-    assert asking.ask_any(settings(one, relay.address), "status", ())["role"] == "leader"
+    assert admin_client.ask_any(settings(one, relay.address), "status", ())["role"] == "leader"

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.places import of_run
-from replicas.daemon.neighbours.former import Former
-from replicas.machine import commands
+from dthreading.wire.module_names import of_run
+from replicas.daemon.neighbours.legacy_names import LegacyNames
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from tests.machine.harness import Bench
 
@@ -24,7 +24,7 @@ class Group:
         self.client = Bench().open()
         for namespace in namespaces:
             self.leave(namespace)
-        self.former = Former(self.client.bench.machine.registry)
+        self.former = LegacyNames(self.client.bench.machine.registry)
 
     def leave(self, namespace: str, kind: str = "Queue", arguments: Any = (0, False)) -> None:
         self.client.attach(kind, "q", *arguments, namespace=namespace)
@@ -60,7 +60,7 @@ def test_a_project_is_no_script(shop: Path) -> None:
     group = Group(str(shop / "other"), "fill", "")
     assert group.home(shop) is None
     group.leave(str(shop / "fill.py"), "Condition", (str(shop / "fill.py"), "q.lock", "RLock"))
-    group.former = Former(group.client.bench.machine.registry)
+    group.former = LegacyNames(group.client.bench.machine.registry)
     assert group.home(shop) is None
 
 
@@ -82,11 +82,11 @@ def test_what_was_made_since_stays(shop: Path) -> None:
     """A program may have chosen its own path for a namespace, and shares with nobody then."""
     group = Group()
     bench = group.client.bench
-    bench.do(commands.Inherit(bench.machine.registry.made))
+    bench.do(log_commands.Inherit(bench.machine.registry.made))
     group.leave(str(shop / "fill.py"))
-    bench.do(commands.Inherit(bench.machine.registry.made))
+    bench.do(log_commands.Inherit(bench.machine.registry.made))
     bench.machine = Machine.restore([bench.machine.dump()])
-    assert Former(bench.machine.registry).home(group.wanted(shop)) is None
+    assert LegacyNames(bench.machine.registry).home(group.wanted(shop)) is None
 
 
 def test_a_launchers_is_whose_it_may_be(shop: Path, tmp_path: Path) -> None:
@@ -112,5 +112,5 @@ def test_a_pickle_leads_where_its_name_does(shop: Path) -> None:
     assert leads(Group(), str(shop)) == str(shop)
     assert leads(Group(), "chosen") == "chosen"
     moved = Group(fill)
-    moved.client.bench.do(commands.Move(fill, "q", "/elsewhere"))
+    moved.client.bench.do(log_commands.Move(fill, "q", "/elsewhere"))
     assert leads(moved, fill) == "/elsewhere"

@@ -14,7 +14,7 @@ from replicas.daemon.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Outgoing
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.replica import requests
+from replicas.replica import member_requests
 
 
 class Host:
@@ -83,9 +83,9 @@ def test_that_it_is_under_way_is_no_hindrance(tmp_path: Path) -> None:
         join_request = JoinRequest(
             options, b"i", 0, "", credentials=Credentials(None), outgoing=Outgoing(loop.soon), loop=loop, host=Host()
         )
-        join_request._heard(requests.wait("its address is another replica's"), options.join[0])
+        join_request._heard(member_requests.wait("its address is another replica's"), options.join[0])
         assert "its address is another replica's" in join_request.hindrance
-        join_request._heard(requests.BEGUN, options.join[0])
+        join_request._heard(member_requests.BEGUN, options.join[0])
         assert not join_request.hindrance
 
     with asyncio.Runner(loop_factory=Loop) as runner:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from replicas.daemon.journal import LIMITED_BURST, LIMITED_PERIOD_S, LogLimiter, log, notify_supervisor, open_journal
+from replicas.daemon.log_output import LIMITED_BURST, LIMITED_PERIOD_S, LogLimiter, log, notify_supervisor, open_journal
 
 
 @pytest.fixture

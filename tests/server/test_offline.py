@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.disk.founding import FENCE_LEAP
-from replicas.replica.marks import Mark
+from replicas.daemon.disk.new_group import FENCE_LEAP
+from replicas.replica.corruption_mark import Mark
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 from tests.server.cluster import ROOT, Cluster, Node

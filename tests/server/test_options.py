@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.naming import Naming
-from replicas.daemon.settings import locating
+from replicas.daemon.dns_process import Naming
+from replicas.daemon.settings import placement
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import Names
 from replicas.daemon.settings.options import parse
@@ -36,7 +36,7 @@ def test_a_member_joins_anew_with_the_file_that_its_service_has(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its disk is lost, and the file says how the group began, and so where this replica is found."""
-    monkeypatch.setattr(locating, "_is_here", lambda member: member.host == "198.51.100.3")
+    monkeypatch.setattr(placement, "_is_here", lambda member: member.host == "198.51.100.3")
     file = tmp_path / "server.toml"
     file.write_text(f"cluster = {FAR.split(',')}")
     options = parse(["--config", str(file), "--join", "198.51.100.2:7450", "--replace", "3"], {})
@@ -78,21 +78,21 @@ def test_the_same_command_on_each_host_finds_the_replica_of_that_host(monkeypatc
     """An operator gives one command three times."""
     for number in (1, 2, 3):
         here = f"198.51.100.{number}"
-        monkeypatch.setattr(locating, "_is_here", lambda member, here=here: member.host == here)
+        monkeypatch.setattr(placement, "_is_here", lambda member, here=here: member.host == here)
         for more in ([], ["--listen", "0.0.0.0:7450"]):
             options = parse(["--cluster", FAR, *more], {})
             assert (options.replica, str(options.address)) == (number, f"{here}:7450")
 
 
 def test_a_newcomer_is_found_at_the_address_that_faces_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locating, "_facing", lambda server: "198.51.100.7")
+    monkeypatch.setattr(placement, "_facing", lambda server: "198.51.100.7")
     options = parse(["--join", "198.51.100.1:7450"], {})
     assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
 
 
 def test_a_name_that_means_this_machine_alone_is_listened_for_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian gives a machine's own name the address 127.0.1.1, which others take for themselves."""
-    monkeypatch.setattr(locating, "_resolved", lambda address: [(socket.AF_INET, "127.0.1.1")])
+    monkeypatch.setattr(placement, "_resolved", lambda address: [(socket.AF_INET, "127.0.1.1")])
     options = parse(["--listen", "one:7450"], {})
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
 

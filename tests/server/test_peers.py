@@ -13,10 +13,10 @@ import pytest
 
 from dthreading.wire.keys import Keys
 from dthreading.wire.messages import Welcome
-from replicas.daemon.journal import LogLimiter
+from replicas.daemon.log_output import LogLimiter
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings.address import Address
-from replicas.daemon.sockets import linking, peers
+from replicas.daemon.sockets import peer_link, peers
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
@@ -24,9 +24,9 @@ from replicas.daemon.sockets.peers import Introduction, Peers
 from replicas.daemon.sockets.streams import Server
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot, Configuration
-from replicas.replica.acquaintance import REMOVED, Objection
 from replicas.replica.formation import FormationStatus
-from replicas.replica.messages import ConfirmKeepalive, Forward, codec
+from replicas.replica.known_peers import REMOVED, Objection
+from replicas.replica.peer_messages import ConfirmKeepalive, Forward, codec
 
 SECRET = bytes(range(32))
 STATUS = FormationStatus(0, ("a", "b"), b"i", Configuration("", 0, (), b""))
@@ -235,7 +235,7 @@ def test_a_link_that_breaks_is_dialed_again(caplog: pytest.LogCaptureFixture) ->
 
 def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Names are looked up in threads. When one cannot be had for a moment, the link must not be lost for ever."""
-    monkeypatch.setattr(linking, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -256,7 +256,7 @@ def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.Mon
 
 def test_a_link_that_is_begun_anew_while_it_is_dialed_waits_for_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     """What was hung up before it was connected says nothing on the connection, so nobody must wait for it to."""
-    monkeypatch.setattr(linking, "HANDSHAKE_S", 3600.0)
+    monkeypatch.setattr(peer_link, "HANDSHAKE_S", 3600.0)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -284,8 +284,8 @@ def test_a_replica_that_is_down_for_long_is_one_line(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, nobody: str
 ) -> None:
     caplog.set_level("INFO")
-    monkeypatch.setattr(linking, "DIAL_S_MIN", 0.001)
-    monkeypatch.setattr(linking, "DIAL_S_MAX", 0.001)
+    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peer_link, "DIAL_S_MAX", 0.001)
 
     async def story() -> None:
         first = FakeReplica(1)
@@ -326,20 +326,20 @@ def test_one_that_refuses_us_for_long_is_three_lines_and_one_more_when_it_takes_
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member of a running group on another group's directory, say: both sides dial each other for ever."""
-    monkeypatch.setattr(linking, "DIAL_S_MIN", 0.001)
-    monkeypatch.setattr(linking, "DIAL_S_MAX", 0.001)
-    monkeypatch.setattr(linking, "SETTLED_S", 60.0)
+    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peer_link, "DIAL_S_MAX", 0.001)
+    monkeypatch.setattr(peer_link, "SETTLED_S", 60.0)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         second.gone.add(1)
-        monkeypatch.setattr(linking, "REMOVED", "another code")  # else it would end
+        monkeypatch.setattr(peer_link, "REMOVED", "another code")  # else it would end
         first.peers.link({2: await second.listen()})
         await first.until(lambda: len(first.ups) > 10)
         assert caplog.text.count("linked to replica 2") == 1
         assert caplog.text.count("lost the link to replica 2") == 1
         assert caplog.text.count("no link to replica 2") == 1
-        monkeypatch.setattr(linking, "SETTLED_S", 0.0)
+        monkeypatch.setattr(peer_link, "SETTLED_S", 0.0)
         second.gone.clear()
         while caplog.text.count("linked to replica 2") == 1:  # noqa: ASYNC110 - a log has no event
             await asyncio.sleep(0)
@@ -413,7 +413,7 @@ def test_messages_for_one_that_does_not_read_are_dropped(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its queue must not grow for ever, and news must not wait behind old news."""
-    monkeypatch.setattr(linking, "UNREAD_BYTES_MAX", 100_000)
+    monkeypatch.setattr(peer_link, "UNREAD_BYTES_MAX", 100_000)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)

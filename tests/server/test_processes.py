@@ -105,7 +105,7 @@ def test_the_death_of_the_leader_is_survived_and_it_comes_back(three: Cluster) -
         assert client.expect(Resumed) == Resumed(session)
         client.session, client.number = session, 1000
         assert client.call(lock, "locked") is True
-        # Sent twice: answered from the lane, not done twice.
+        # Sent twice: answered from the call slot, not done twice.
         release = Call(session, 0, 2000, lock, "release", (None,), False)
         for _ in range(2):
             client.say(release)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.wire.places import of_run
+from dthreading.wire.module_names import of_run
 from dthreading.wire.processes import find
 from replicas.daemon.neighbours.programs import Programs
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import pytest
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.snapshotting import restored
+from replicas.daemon.disk.snapshot_thread import restored
 from replicas.machine.core import Machine
 from replicas.paxos.types import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.snapshotting import SnapshotKeeper
+from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.storage import StorageFailed
 
 

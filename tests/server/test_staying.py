@@ -14,7 +14,7 @@ import pytest
 
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets import listening
+from replicas.daemon.sockets import listener
 
 
 def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.socket]) -> None:
@@ -28,16 +28,16 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
             looked[0].get_loop().call_soon_threadsafe(looked[0].set_result, None)
         return find()
 
-    monkeypatch.setattr(listening, "STAYS_LOOK_S", 0.0)
-    monkeypatch.setattr(listening, "_is_ours", lambda _: False)
-    monkeypatch.setattr(listening, "listen", listen)
+    monkeypatch.setattr(listener, "STAYS_LOOK_S", 0.0)
+    monkeypatch.setattr(listener, "_is_ours", lambda _: False)
+    monkeypatch.setattr(listener, "listen", listen)
     options: Any = SimpleNamespace(listen_fd=None, listen=Address("locks.example", 7450))
 
     async def story() -> None:
         loop: Any = asyncio.get_running_loop()
         looked.append(loop.create_future())
         with socket.create_server(("127.0.0.1", 0)) as first:
-            staying = listening.Staying(options, first, asyncio.BufferedProtocol, loop)
+            staying = listener.Staying(options, first, asyncio.BufferedProtocol, loop)
             await looked[0]
             staying.close()
             assert first.fileno() != -1

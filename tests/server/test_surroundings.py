@@ -26,9 +26,9 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.messages import Role
-from replicas.daemon.journal import WAITING_MAX, _Handler, _Writer, log
+from replicas.daemon.log_output import WAITING_MAX, _Handler, _Writer, log
 from replicas.daemon.settings.options import BadOptions, parse
-from replicas.daemon.sockets import listening
+from replicas.daemon.sockets import listener
 from tests.connection.calling import until
 from tests.server.cluster import ROOT, Cluster
 from tests.server.raw import Raw, secret_in
@@ -91,7 +91,7 @@ NOBODY = 65534
 AS_NOBODY = f"""
 import concurrent.futures.thread, encodings.idna, os, sys
 from replicas import cli
-from replicas.daemon import distribution, running
+from replicas.daemon import distribution, lifecycle
 from replicas.daemon.disk import offline
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()  # imports that nobody might not be allowed
@@ -173,13 +173,13 @@ def test_a_port_that_a_connection_has_for_a_moment_is_waited_for(tmp_path: Path)
 
 
 def test_a_port_that_a_connection_keeps_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listening, "TAKEN_S", 0.0)
+    monkeypatch.setattr(listener, "TAKEN_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
         outgoing.connect(somebody.getsockname())
         address = "{}:{}".format(*outgoing.getsockname())
         with pytest.raises(BadOptions, match=f"cannot listen on {address}: a connection of another program"):
-            listening.listen(parse(["--listen", address, "--memory"], {}))
+            listener.listen(parse(["--listen", address, "--memory"], {}))
 
 
 # --- readers that do not read, and descriptors that are not there
@@ -345,13 +345,13 @@ def test_a_process_that_is_started_without_descriptors_gives_their_numbers_to_no
 
 
 @pytest.mark.parametrize(
-    ("place", "options", "code"), [("running.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
+    ("place", "options", "code"), [("lifecycle.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
 )
 def test_an_interrupt_is_no_accident_whenever_it_comes(place: str, options: str, code: int) -> None:
     """To read a large directory takes long enough for somebody to think better of it."""
     program = (
         "import signal, sys; from replicas import cli;"
-        "from replicas.daemon import running; from replicas.daemon.disk import offline;"
+        "from replicas.daemon import lifecycle; from replicas.daemon.disk import offline;"
         f"{place} = lambda *_: signal.raise_signal(signal.SIGINT);"
         f"sys.exit(cli.main({options.split()}))"
     )

@@ -6,14 +6,14 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire.worries import worries_of
-from replicas.daemon.outages import Outages
+from replicas.daemon.worry_log import WorryLog
 
 MEMBERS = ("one:1", "two:1", "three:1")
 WELL = {"address": "one:1", "cluster": "g", "role": "follower", "leader": 2, "servers": MEMBERS, "in_reach": 3}
 OUTSIDE = {"cluster": "", "role": "joining", "leader": None}
 
 
-def told(outages: Outages, seconds: range, **facts: Any) -> list[str]:
+def told(outages: WorryLog, seconds: range, **facts: Any) -> list[str]:
     """All lines of these seconds, in which that is otherwise than well."""
     status = {**WELL, "ids": (1, 2, 3), "directory": "/data", "snapshot_bytes": 0, **facts}
     lines = []
@@ -24,7 +24,7 @@ def told(outages: Outages, seconds: range, **facts: Any) -> list[str]:
 
 
 def test_the_story_of_a_lost_majority() -> None:
-    outages, two, three = Outages(), (2, "two:1"), (3, "three:1")
+    outages, two, three = WorryLog(), (2, "two:1"), (3, "three:1")
     assert told(outages, range(10)) == []
     (line,) = told(outages, range(10, 20), silent=[two], leader=1)
     assert line.startswith("one:1 does not hear replica 2 at two:1: start it, ")
@@ -39,26 +39,26 @@ def test_the_story_of_a_lost_majority() -> None:
 
 def test_a_moment_is_no_outage() -> None:
     """Nobody is to get up for a restart."""
-    outages = Outages()
+    outages = WorryLog()
     assert told(outages, range(3), silent=[(2, "two:1")], leader=None) == []
     assert told(outages, range(3, 20)) == []
 
 
 def test_members_that_are_there_without_a_leader() -> None:
     """It is said as it is: whoever looks for a dead machine would look in vain."""
-    (line,) = told(Outages(), range(5), leader=None)
+    (line,) = told(WorryLog(), range(5), leader=None)
     assert "3 of the 3 members are in reach, and have not agreed on one" in line
 
 
 def test_who_was_replaced_is_not_back() -> None:
     """Though somebody answers at its address."""
-    outages = Outages()
+    outages = WorryLog()
     told(outages, range(5), silent=[(3, "three:1")])
     assert told(outages, range(6, 8), ids=(1, 2, 4)) == ["replica 3 at three:1 is no member any more, after 6 s"]
 
 
 def test_a_disk_that_fills_is_told_at_once_and_once() -> None:
-    outages = Outages()
+    outages = WorryLog()
     (line,) = told(outages, range(1), disk_free=90_000_000)
     assert line.endswith("make room where /data is")
     assert told(outages, range(1, 9), disk_free=20_000_000) == []
@@ -66,7 +66,7 @@ def test_a_disk_that_fills_is_told_at_once_and_once() -> None:
 
 
 def test_what_gives_way_to_another_worry_is_not_over() -> None:
-    outages = Outages()
+    outages = WorryLog()
     (line,) = told(outages, range(5), hindrance="nobody listens", **OUTSIDE)
     assert line == "one:1 is in no group yet: nobody listens"
     (line,) = told(outages, range(5, 10), hindrance="the group is full", **OUTSIDE)

@@ -8,8 +8,8 @@ from typing import Any
 
 from dthreading.session import (
     ACQUIRE,
+    CallPolicy,
     ClientSession,
-    Manner,
     PendingCall,
     Target,
 )
@@ -66,9 +66,9 @@ class Script:
         return [codec.decode(body) for body in FrameDecoder().feed(data)]
 
     def call(
-        self, target: Target, operation: str = "acquire", *arguments: Any, manner: Manner = ACQUIRE, **more: Any
+        self, target: Target, operation: str = "acquire", *arguments: Any, policy: CallPolicy = ACQUIRE, **more: Any
     ) -> PendingCall:
-        call = PendingCall(target, operation, arguments, manner, **more)
+        call = PendingCall(target, operation, arguments, policy, **more)
         if not self.session.begin(call):
             self.session.submit(call)
         return call
@@ -84,10 +84,10 @@ def opened() -> Script:
     return script
 
 
-def settled(script: Script, name: Target, lane: int, number: int, manner: Manner = ACQUIRE) -> PendingCall:
-    call = script.call(name, manner=manner)
-    assert call.lane is not None
-    assert (call.lane.index, call.number) == (lane, number)
-    script.hear(Reply(lane, number, Status.OK, 1))
+def settled(script: Script, name: Target, call_slot: int, number: int, policy: CallPolicy = ACQUIRE) -> PendingCall:
+    call = script.call(name, policy=policy)
+    assert call.call_slot is not None
+    assert (call.call_slot.index, call.number) == (call_slot, number)
+    script.hear(Reply(call_slot, number, Status.OK, 1))
     assert call.settled
     return call

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a session says that an item has arrived: at once, and once more where the lane stays quiet."""
+"""When a session says that an item has arrived: at once, and once more where the call slot stays quiet."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dthreading.wire.messages import Acknowledge, Alive, Keepalive, Reply, Statu
 from tests.session.test_session import TTL_S, opened, settled, target
 
 
-def test_an_item_is_acknowledged_with_the_next_keepalive_when_its_lane_is_quiet() -> None:
+def test_an_item_is_acknowledged_with_the_next_keepalive_when_its_call_slot_is_quiet() -> None:
     script = opened()
     jobs = target("jobs")
     script.session.finish(settled(script, jobs, 0, 1, GET))
@@ -35,7 +35,7 @@ def test_an_item_that_its_caller_leaves_with_is_acknowledged_at_once() -> None:
     assert Acknowledge(7, ((0, 1),)) in script.reconnect()
 
 
-def test_a_lane_that_was_used_again_has_acknowledged_by_itself() -> None:
+def test_a_call_slot_that_was_used_again_has_acknowledged_by_itself() -> None:
     script = opened()
     jobs = target("jobs")
     script.session.finish(settled(script, jobs, 0, 1, GET))
@@ -65,7 +65,7 @@ def test_an_answer_may_come_twice_on_a_connection_that_began_with_a_call_said_ag
     script = opened()
     script.hear(Alive(7, 1))
     assert not script.session.received(settled(script, target("jobs"), 0, 1, GET))
-    call = script.call(target("jobs"), "get", manner=GET)
+    call = script.call(target("jobs"), "get", policy=GET)
     script.reconnect()
     script.hear(Alive(7, 2))
     script.hear(Reply(1, 1, Status.OK, 1))

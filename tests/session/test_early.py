@@ -16,7 +16,7 @@ EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
 
 
 def released(script: Script) -> PendingCall:
-    call = script.call(target(), "release", 1, manner=RELEASE)
+    call = script.call(target(), "release", 1, policy=RELEASE)
     script.hear(Reply(0, 1, Status.PARKED, (None,)))
     assert (call.settled, call.status, call.value) == (True, Status.OK, None)
     script.said()
@@ -49,7 +49,7 @@ def test_it_ends_with_its_session() -> None:
 
 def test_nothing_else_goes_on_before_the_log() -> None:
     script = opened()
-    acquire, release = script.call(target(), manner=ACQUIRE), script.call(target(), "release", manner=RELEASE)
+    acquire, release = script.call(target(), policy=ACQUIRE), script.call(target(), "release", policy=RELEASE)
     script.hear(Reply(0, 1, Status.PARKED, (1,)))
     script.hear(Reply(1, 1, Status.PARKED, None))
     assert not acquire.settled
@@ -66,7 +66,7 @@ def test_the_log_may_answer_while_its_caller_takes_in_the_early_answer(
     """On the next connection, as when a signal handler makes a call there. The process would wait a lease at exit."""
     script, lock = opened(), target()
     script.session.finish(settled(script, lock, 0, 1))
-    call = script.call(lock, "release", 1, manner=RELEASE)
+    call = script.call(lock, "release", 1, policy=RELEASE)
 
     def late(*arguments: Any) -> Any:
         monkeypatch.undo()

@@ -43,4 +43,4 @@ ERRORS: Final = {
 
 def test_the_guarantees_say_what_the_table_says() -> None:
     """Row by row: whoever writes an `except` goes by the page."""
-    assert promises() == {call: ERRORS[manner.on_lost.during] for call, manner in MANNERS.items()}
+    assert promises() == {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}

@@ -47,7 +47,7 @@ def test_a_session_ends_its_predecessor_before_it_is_opened() -> None:
 
 
 def test_what_was_taken_out_of_a_queue_does_not_come_back_with_the_end_of_its_session() -> None:
-    """Its caller has it. Neither the word for that nor what was asked next on its lane may have arrived."""
+    """Its caller has it. Neither the word for that nor what was asked next on its call slot may have arrived."""
     script = opened()
     jobs = target("jobs")
     script.session.finish(settled(script, jobs, 0, 1, GET))

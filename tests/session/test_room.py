@@ -13,7 +13,7 @@ def test_an_object_refused_for_lack_of_room_is_asked_for_again() -> None:
     orders = target()
     call = script.call(orders)
     handle = script.session.handles[orders]
-    script.hear(Reply(call.lane.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
+    script.hear(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
     script.session.finish(call)
     assert orders not in script.session.handles
     script.call(orders)

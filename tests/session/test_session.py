@@ -15,7 +15,7 @@ from dthreading.session import (
     PUT,
     READ,
     WAIT_CONDITION,
-    Manner,
+    CallPolicy,
     PendingCall,
     State,
     Target,
@@ -106,10 +106,10 @@ def test_a_group_that_refuses_us_is_heard_by_those_who_wait_for_a_session() -> N
     assert not call.settled, "there is a session to save"
 
 
-# --- lanes and numbers ---
+# --- call slots and numbers ---
 
 
-def test_a_lane_is_reused_and_its_numbers_grow() -> None:
+def test_a_call_slot_is_reused_and_its_numbers_grow() -> None:
     """At-most-once memory is one answer for each call at a time, not for each call."""
     script = opened()
     orders = target()
@@ -119,21 +119,21 @@ def test_a_lane_is_reused_and_its_numbers_grow() -> None:
     assert [message.number for message in script.said() if isinstance(message, Call)] == [1, 2, 3]
 
 
-def test_calls_at_one_time_take_a_lane_each_and_the_last_returned_is_lent_first() -> None:
+def test_calls_at_one_time_take_a_call_slot_each_and_the_last_returned_is_lent_first() -> None:
     script = opened()
     orders = target()
     first, second = script.call(orders), script.call(orders)
-    assert first.lane is not None
-    assert second.lane is not None
-    assert (first.lane.index, second.lane.index) == (0, 1)
+    assert first.call_slot is not None
+    assert second.call_slot is not None
+    assert (first.call_slot.index, second.call_slot.index) == (0, 1)
     for call in (first, second):
-        script.hear(Reply(call.lane.index, 1, Status.OK, 1))  # type: ignore[union-attr]
+        script.hear(Reply(call.call_slot.index, 1, Status.OK, 1))  # type: ignore[union-attr]
         script.session.finish(call)
     settled(script, orders, 1, 2)
 
 
-def test_there_is_a_limit_to_lanes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dthreading.session.lanes.LANES_PER_SESSION_MAX", 2)
+def test_there_is_a_limit_to_call_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dthreading.session.call_slots.LANES_PER_SESSION_MAX", 2)
     script = opened()
     orders = target()
     script.call(orders)
@@ -142,7 +142,7 @@ def test_there_is_a_limit_to_lanes(monkeypatch: pytest.MonkeyPatch) -> None:
         script.session.begin(PendingCall(orders, "acquire", (), ACQUIRE))
 
 
-def test_what_cannot_be_sent_is_the_callers_error_and_costs_no_lane() -> None:
+def test_what_cannot_be_sent_is_the_callers_error_and_costs_no_call_slot() -> None:
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
@@ -179,17 +179,17 @@ def test_an_error_from_outside_while_a_large_call_is_looked_at_is_no_limit(
         script.session.begin(PendingCall(orders, "put", (b"x" * limits.ELEMENTS_MAX,), PUT))
     assert raised.value is alarm
     assert script.session.begin(PendingCall(orders, "put", (b"x" * limits.ELEMENTS_MAX,), PUT))
-    assert script.session._lanes.get(1) is None, "the lane that was borrowed for the first is free again"
+    assert script.session._call_slots.get(1) is None, "the call slot that was borrowed for the first is free again"
 
 
 def test_late_and_repeated_answers_do_nothing() -> None:
-    """A copy of an answer, or the answer of a former call on the lane, must not pass for the present call's."""
+    """A copy of an answer, or the answer of a former call on the call slot, must not pass for the present call's."""
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
     call = script.call(orders)
     script.hear(Reply(0, 1, Status.OK, "old"))
-    script.hear(Reply(5, 1, Status.OK, "no such lane"))
+    script.hear(Reply(5, 1, Status.OK, "no such call slot"))
     assert not call.settled
     script.hear(Reply(0, 2, Status.OK, "new"))
     script.hear(Reply(0, 2, Status.OK, "copy"))
@@ -211,7 +211,7 @@ def test_an_object_is_attached_once_and_before_its_first_call() -> None:
 def test_the_handle_of_another_object_stands_where_its_target_stood() -> None:
     script = opened()
     lock, condition = target("lock"), target("condition")
-    script.call(condition, "wait", lock, 5, None, manner=WAIT_CONDITION, others=(lock,))
+    script.call(condition, "wait", lock, 5, None, policy=WAIT_CONDITION, others=(lock,))
     attached_condition, attached_lock, call = script.said()
     assert call.handle == attached_condition.handle
     assert call.arguments == (attached_lock.handle, 5, None)
@@ -271,7 +271,7 @@ def test_a_private_object_is_made_anew_only_until_it_was_once_known() -> None:
 
 
 def test_after_a_reconnect_all_that_is_outstanding_is_said_again_as_it_was() -> None:
-    """The same lane and number: the replicas answer a copy, they do not do it again."""
+    """The same call slot and number: the replicas answer a copy, they do not do it again."""
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
@@ -326,7 +326,7 @@ def test_withdrawing_waits_for_the_verdict() -> None:
 
 def test_a_call_that_is_withdrawn_while_a_host_has_it_has_waited_in_vain() -> None:
     script = opened()
-    call = script.call(target(), manner=CALL_GUARDED, tell=True)
+    call = script.call(target(), policy=CALL_GUARDED, tell=True)
     script.said()
     script.session.withdraw(call)
     script.hear(Reply(0, 1, Status.ERROR, WITHDRAWN))
@@ -338,7 +338,7 @@ def test_a_withdrawn_call_is_said_again_before_its_withdrawal() -> None:
     up.
     """
     script = opened()
-    call = script.call(target(), "wait", manner=WAIT_CONDITION)
+    call = script.call(target(), "wait", policy=WAIT_CONDITION)
     script.session.withdraw(call)
     again = [message for message in script.reconnect() if isinstance(message, Call | Withdraw)]
     assert [type(message) for message in again] == [Call, Withdraw]
@@ -346,7 +346,7 @@ def test_a_withdrawn_call_is_said_again_before_its_withdrawal() -> None:
 
 def test_a_call_that_was_never_sent_is_its_own_verdict() -> None:
     script = Script()
-    waiting, queued = script.call(target()), script.call(target("jobs"), "put", 1, manner=PUT)
+    waiting, queued = script.call(target()), script.call(target("jobs"), "put", 1, policy=PUT)
     script.session.withdraw(waiting)
     script.session.withdraw(queued, "full")
     assert (waiting.settled, waiting.status, waiting.value) == (True, Status.OK, False)
@@ -363,23 +363,23 @@ def test_abandoning_leaves_an_undo_behind_and_nothing_of_the_call() -> None:
     assert script.session.pending == []
 
 
-def test_an_undone_lane_is_not_lent_out_before_the_group_has_said_so() -> None:
-    """A new call on a lane acknowledges what was granted there: an undo that comes after it would find nothing."""
+def test_an_undone_call_slot_is_not_lent_out_before_the_group_has_said_so() -> None:
+    """A new call on a call slot acknowledges what was granted there: an undo that comes after it would find nothing."""
     script = opened()
     orders = target()
     script.session.abandon(script.call(orders))
     second = script.call(orders)
-    assert second.lane is not None
-    assert second.lane.index == 1
+    assert second.call_slot is not None
+    assert second.call_slot.index == 1
     script.hear(Reply(0, 1, Status.PARKED, None))
     third = script.call(orders)
-    assert third.lane is not None
-    assert third.lane.index == 2
+    assert third.call_slot is not None
+    assert third.call_slot.index == 2
     script.hear(Reply(0, 1, Status.ERROR, ("withdrawn", "", ())))
     settled(script, orders, 0, 2)
 
 
-def test_a_call_that_is_abandoned_twice_gives_its_lane_back_once() -> None:
+def test_a_call_that_is_abandoned_twice_gives_its_call_slot_back_once() -> None:
     """Ctrl-C strikes a caller that is just leaving because its time is up: it leaves twice."""
     script = opened()
     orders = target()
@@ -387,8 +387,8 @@ def test_a_call_that_is_abandoned_twice_gives_its_lane_back_once() -> None:
     script.session.abandon(call)
     script.session.abandon(call)
     second = script.call(orders)
-    assert second.lane is not None
-    assert second.lane.index == 1
+    assert second.call_slot is not None
+    assert second.call_slot.index == 1
     script.hear(Reply(0, 1, Status.ERROR, ("withdrawn", "", ())))
     script.session.abandon(call)
     assert {script.call(orders).number, script.call(orders).number} == {1, 2}
@@ -403,8 +403,8 @@ def test_an_undo_is_said_again_until_it_is_answered() -> None:
 
 
 def test_an_undo_is_said_again_before_what_the_same_thread_asked_for_next() -> None:
-    """The release after an interrupted inner acquire may have an earlier lane: said first, it would return while the
-    lock is still held.
+    """The release after an interrupted inner acquire may have an earlier call slot: said first, it would return while
+    the lock is still held.
     """
     script = opened()
     orders = target()
@@ -414,8 +414,8 @@ def test_an_undo_is_said_again_before_what_the_same_thread_asked_for_next() -> N
     script.session.abandon(inner)
     release = script.call(orders, "release", 5)
     said = script.reconnect()
-    assert release.lane is not None
-    assert release.lane.index == 0
+    assert release.call_slot is not None
+    assert release.call_slot.index == 0
     assert said.index(Withdraw(7, 1, 1, True)) < said.index(Call(7, 0, 2, 1, "release", (5,), False))
 
 
@@ -444,16 +444,16 @@ def test_a_grant_that_was_on_its_way_does_not_pass_for_the_end_of_its_undo() -> 
     script.hear(Reply(0, 1, Status.OK, 12))
     assert Withdraw(7, 0, 1, True) in script.reconnect()
     second = script.call(orders)
-    assert second.lane is not None
-    assert second.lane.index == 1
+    assert second.call_slot is not None
+    assert second.call_slot.index == 1
 
 
-@pytest.mark.parametrize(("manner", "value"), [(ACQUIRE, False), (READ, True), (CHANGE, None)])
-def test_what_handed_nothing_out_is_undone_by_any_answer(manner: Manner, value: Any) -> None:
+@pytest.mark.parametrize(("policy", "value"), [(ACQUIRE, False), (READ, True), (CHANGE, None)])
+def test_what_handed_nothing_out_is_undone_by_any_answer(policy: CallPolicy, value: Any) -> None:
     """The group has nothing to take back then, and answers with the answer that stands."""
     script = opened()
     orders = target()
-    script.session.abandon(script.call(orders, manner=manner))
+    script.session.abandon(script.call(orders, policy=policy))
     script.hear(Reply(0, 1, Status.OK, value))
     settled(script, orders, 0, 2)
 
@@ -469,7 +469,7 @@ def test_a_call_finished_and_abandoned_in_one_breath_is_undone() -> None:
     assert script.said() == [Withdraw(7, 0, 1, True)]
 
 
-def test_a_lane_that_others_have_taken_by_then_is_left_to_them() -> None:
+def test_a_call_slot_that_others_have_taken_by_then_is_left_to_them() -> None:
     script = opened()
     orders = target()
     former = settled(script, orders, 0, 1)
@@ -601,14 +601,14 @@ def test_a_call_published_just_after_the_end_is_not_taken_for_begun() -> None:
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
     call = PendingCall(orders, "acquire", (), ACQUIRE)
-    real = script.session._lanes.borrow
+    real = script.session._call_slots.borrow
 
     def end_meanwhile() -> Any:
-        lane = real()
+        call_slot = real()
         script.hear(Ended(7))
-        return lane
+        return call_slot
 
-    script.session._lanes.borrow = end_meanwhile  # type: ignore[method-assign]
+    script.session._call_slots.borrow = end_meanwhile  # type: ignore[method-assign]
     assert not script.session.begin(call)
     assert not call.sent
 
@@ -636,7 +636,7 @@ def test_a_reconnect_alone_extends_nothing() -> None:
 
 def test_closing_says_so_and_loses_what_waits() -> None:
     script = opened()
-    call = script.call(target(), manner=CHANGE)
+    call = script.call(target(), policy=CHANGE)
     script.session.finish(settled(script, target("jobs"), 1, 1, GET))
     script.said()
     script.session.close_at_end()
@@ -656,7 +656,7 @@ def answered(script: Script, call: PendingCall, reply: Reply) -> bool:
 
 
 def proved(script: Script, name: Target) -> None:
-    """An answer has shown that `name` is attached, and its lane is free again."""
+    """An answer has shown that `name` is attached, and its call slot is free again."""
     script.session.finish(settled(script, name, 0, 1))
 
 
@@ -665,8 +665,8 @@ def test_a_caller_takes_the_answer_to_its_own_call_only() -> None:
     proved(script, orders)
     call, other = script.call(orders), script.call(orders)
     assert (call.number, other.number) == (2, 1)
-    assert not answered(script, call, Reply(1, 1, Status.OK, 5)), "another lane's"
-    assert not answered(script, call, Reply(0, 1, Status.OK, 5)), "the call before on this lane"
+    assert not answered(script, call, Reply(1, 1, Status.OK, 5)), "another call slot's"
+    assert not answered(script, call, Reply(0, 1, Status.OK, 5)), "the call before on this call slot"
     assert script.session.in_flight() == 2
     assert answered(script, call, Reply(0, 2, Status.OK, 5))
     assert (call.settled, call.value, other.settled) == (True, 5, False)

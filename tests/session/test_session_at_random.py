@@ -3,7 +3,7 @@
 
 No replicas, network or clock: what a client has said is applied when chance says so, also late from a connection that
 is half open, or never. In the end everything arrives; and then the state holds just what the clients believe, every
-lane is free, and each item is with whoever took it or in its queue. `SESSION_RUNS` in the environment for more.
+call slot is free, and each item is with whoever took it or in its queue. `SESSION_RUNS` in the environment for more.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.session import ACQUIRE, CHANGE, GET, PUT_SIMPLE, RELEASE, ClientSession, Manner, PendingCall, Target
+from dthreading.session import ACQUIRE, CHANGE, GET, PUT_SIMPLE, RELEASE, CallPolicy, ClientSession, PendingCall, Target
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.framing import FrameDecoder
@@ -154,7 +154,7 @@ class Client:
         """The next word of the group."""
         assert self.connection is not None
         message = self.connection.down.popleft()
-        call = next((call for call in self.calls if call.lane is not None and not call.settled), None)
+        call = next((call for call in self.calls if call.call_slot is not None and not call.settled), None)
         if isinstance(message, wire.Reply) and call is not None and self.luck.random() < 0.5:
             if not self.session.answered(call, message, self.now):
                 self.session.step(message, self.now)
@@ -177,8 +177,10 @@ class Client:
 
     # --- its threads
 
-    def begin(self, target: Target, operation: str, *arguments: Any, manner: Manner, unwaited: bool = False) -> None:
-        call = PendingCall(target, operation, arguments, manner)
+    def begin(
+        self, target: Target, operation: str, *arguments: Any, policy: CallPolicy, unwaited: bool = False
+    ) -> None:
+        call = PendingCall(target, operation, arguments, policy)
         call.unwaited = unwaited
         if not self.session.begin(call):
             self.session.submit(call)
@@ -190,20 +192,20 @@ class Client:
         lock, queue, simple, event = self.targets
         match self.luck.randrange(12):
             case 0 | 1 if self.fence is None and not any(call.target is lock for call in self.calls):
-                self.begin(lock, "acquire", True, 1, manner=ACQUIRE)
+                self.begin(lock, "acquire", True, 1, policy=ACQUIRE)
             case 2 | 3 if self.fence is not None:
-                self.begin(lock, "release", self.fence, manner=RELEASE)
+                self.begin(lock, "release", self.fence, policy=RELEASE)
                 self.fence = None
             case 4 | 5:
                 self._count += 1
                 item = f"{self.name} {self._count}".encode()
                 self.put.add(item)
                 unwaited = self.luck.random() < 0.7
-                self.begin(simple, "put", True, item, None, 1, manner=PUT_SIMPLE, unwaited=unwaited)
+                self.begin(simple, "put", True, item, None, 1, policy=PUT_SIMPLE, unwaited=unwaited)
             case 6 | 7:
-                self.begin(self.luck.choice((simple, simple, queue)), "get", True, 1, manner=GET)
+                self.begin(self.luck.choice((simple, simple, queue)), "get", True, 1, policy=GET)
             case 8:
-                self.begin(event, "set", manner=CHANGE, unwaited=True)
+                self.begin(event, "set", policy=CHANGE, unwaited=True)
                 if self.luck.random() < 0.5 and not any(call.target is event for call in self.calls):
                     self.detach(3)
             case 9 | 10 as which if self.waiting:
@@ -234,10 +236,10 @@ class Client:
             assert not call.lost
             assert call.error is None, call.error
             assert status == Status.OK or value[0] in {"empty", "runtime"}, (call.target, operation, value)
-            if call.lane is None:
+            if call.call_slot is None:
                 continue  # never sent
             self.session.finish(call)
-            if interrupted and call.manner.hands_out:
+            if interrupted and call.policy.hands_out:
                 self.session.reclaim(call)
                 if not call.finished:
                     self.session.abandon(call)
@@ -250,7 +252,7 @@ class Client:
     @property
     def waiting(self) -> list[PendingCall]:
         """Calls whose callers may go any time."""
-        return [call for call in self.calls if call.manner.hands_out]
+        return [call for call in self.calls if call.policy.hands_out]
 
     @property
     def ways(self) -> list[Connection]:
@@ -267,7 +269,7 @@ class Client:
     @property
     def at_rest(self) -> bool:
         session = self.session
-        return not self.calls and session.id != 0 and not session.pending and not session._lanes.lent()
+        return not self.calls and session.id != 0 and not session.pending and not session._call_slots.lent()
 
 
 class World:
@@ -327,7 +329,12 @@ class World:
                     client.session.withdraw(call)
                 client.flush()
         for client in self.clients:
-            assert client.at_rest, (client.name, client.calls, client.session.pending, client.session._lanes.lent())
+            assert client.at_rest, (
+                client.name,
+                client.calls,
+                client.session.pending,
+                client.session._call_slots.lent(),
+            )
             failed = [call.operation for call in client.unwaited if call.status != Status.OK]
             assert not failed, f"{failed} have failed, which nobody would ever hear of"
 
@@ -351,7 +358,7 @@ class World:
         reader = Client(self.group, "reader", self.luck)
         left = set()
         while True:
-            reader.begin(reader.targets[2], "get", False, 1, manner=GET)
+            reader.begin(reader.targets[2], "get", False, 1, policy=GET)
             self._arrives(reader)
             before = len(reader.got)
             reader.end()

@@ -2,8 +2,9 @@
 """Two threads in one session: what the one does comes between any two lines of what the other does.
 
 The session's threads share no lock, so the order of its lines is all there is (`dthreading/session/core.py`): a call is
-published before the way out is looked up, the way out is opened before the lanes are read, and a handle is there for
-others only when its attachment is on the way. No thread is started here: a tracer does the other's part at each line.
+published before the way out is looked up, the way out is opened before the call slots are read, and a handle is there
+for others only when its attachment is on the way. No thread is started here: a tracer does the other's part at each
+line.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from typing import Any
 import pytest
 
 from dthreading.session import ACQUIRE, ClientSession, PendingCall, Target
-from dthreading.session.lanes import Lanes
+from dthreading.session.call_slots import CallSlots
 from dthreading.wire import codec
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status
 from tests.tracing import calling_at
 
-FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, Lanes)}
+FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, CallSlots)}
 LINES_MAX = 200
 """More than anything here runs."""
 
@@ -64,7 +65,7 @@ class Party:
         return call if self.session.begin(call) else None
 
     def check(self, *calls: PendingCall) -> None:
-        """Whoever waits is on the way, each on a lane of its own, and behind the attachment of its object."""
+        """Whoever waits is on the way, each on a call slot of its own, and behind the attachment of its object."""
         said = [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
         attached = set(self.proved)
         asked = set()
@@ -73,14 +74,14 @@ class Party:
                 attached.add(word.handle)
             elif isinstance(word, Call):
                 assert word.handle in attached, "a call has overtaken the attachment of its object"
-                asked.add((word.lane, word.number))
+                asked.add((word.call_slot, word.number))
         for call in calls:
             if self.session.over:
                 assert call.lost, "nobody will ever settle it"
                 continue
-            assert call.lane is not None
-            assert call.lane.call is call, "another call has its lane"
-            assert (call.lane.index, call.number) in asked, "nobody sends it"
+            assert call.call_slot is not None
+            assert call.call_slot.call is call, "another call has its call slot"
+            assert (call.call_slot.index, call.number) in asked, "nobody sends it"
 
 
 def between(line: int, does: Callable[[], Any], other: Callable[[], Any]) -> tuple[Any, bool]:
@@ -104,7 +105,7 @@ def at_every_line(does: Callable[[Party], Any], other: Callable[[Party], Any], *
         if away:
             party.session.disconnected()
         others: list[Any] = []
-        # Bound early: each round has its own. The other's second call is on a lane that nobody has had before.
+        # Bound early: each round has its own. The other's second call is on a call slot that nobody has had before.
         one, reached = between(line, lambda p=party: does(p), lambda p=party, o=others: o.extend([other(p), other(p)]))
         if not reached:
             return line - 1
@@ -125,10 +126,10 @@ def test_a_call_that_begins_while_the_session_ends_is_lost() -> None:
     assert at_every_line(lambda party: party.ask(party.known), lambda party: party.session.close()) > 10
 
 
-def test_two_calls_that_begin_at_one_time_have_a_lane_each() -> None:
-    for lane_to_spare in (False, True):
+def test_two_calls_that_begin_at_one_time_have_a_call_slot_each() -> None:
+    for call_slot_to_spare in (False, True):
 
-        def asks(party: Party, spare: bool = lane_to_spare) -> PendingCall:
+        def asks(party: Party, spare: bool = call_slot_to_spare) -> PendingCall:
             if spare:
                 party.session.finish(party.ask(party.known))
             return party.ask(party.known)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.sim.class_hosts import ClassHosts
 from tests.sim.classes import VERSIONS, Version
 from tests.sim.group import ConnectionEnded, ToClient

@@ -14,7 +14,7 @@ from typing import Any
 from dthreading.config import PATIENCE_S
 from dthreading.session.calls import READ, RELEASE, PendingCall
 from dthreading.session.core import ClientSession
-from dthreading.session.fate import Deadline, Fate, when_late, when_lost
+from dthreading.session.retry_policy import Deadline, Fate, when_late, when_lost
 from dthreading.wire.messages import Status
 from tests.sim.dialing import Line
 from tests.sim.group import ConnectionEnded, ToClient
@@ -140,10 +140,10 @@ class SimulatedClient:
         call, seen = running.call, self._kernel.seen
         if call is None:
             return self._interrupt_late(running)
-        if running.ask.manner.interrupt_keeps:
+        if running.ask.policy.interrupt_keeps:
             seen["client: interrupted, and kept to its verdict"] += 1
             running.interrupted = True
-            self._session_of(call).withdraw(call, call.manner.expired)
+            self._session_of(call).withdraw(call, call.policy.expired)
         else:
             seen["client: interrupted, and undone"] += 1
             self._abandon(running, call)
@@ -151,9 +151,9 @@ class SimulatedClient:
         return True
 
     def _interrupt_late(self, running: Running) -> bool:
-        """The answer is there: it is given back, unless its lane is somebody else's already."""
+        """The answer is there: it is given back, unless its call slot is somebody else's already."""
         call = running.answered
-        if call is None or self._paused or call.manner.interrupt_keeps or call.session is None or not call.finished:
+        if call is None or self._paused or call.policy.interrupt_keeps or call.session is None or not call.finished:
             return False
         call.session.reclaim(call)
         if call.finished:
@@ -169,7 +169,7 @@ class SimulatedClient:
         session = self._give_up(running, call)
         ask = running.ask
         assert ask is not None
-        if ask.operation == "release" and ask.manner is RELEASE:
+        if ask.operation == "release" and ask.policy is RELEASE:
             # The lock must not stay held (Ownable._finish_release): did it happen?
             running.released = ask
             running.ask = Ask(ask.target, "holder", (), READ)
@@ -241,7 +241,7 @@ class SimulatedClient:
 
     def _uses(self, call: PendingCall) -> None:
         """Its thread goes on with the answer, as at the end of `Client.call`."""
-        if call.manner.uses_up and call.session is not None and call.status == Status.OK:
+        if call.policy.uses_up and call.session is not None and call.status == Status.OK:
             call.session.received(call)
             self.line.flush()
 
@@ -252,7 +252,7 @@ class SimulatedClient:
         if self.session.over:
             self.session = self._new_session(self.session)
         call = PendingCall(
-            ask.target, ask.operation, ask.arguments, ask.manner, ask.others, tell=ask.timeout is not None
+            ask.target, ask.operation, ask.arguments, ask.policy, ask.others, tell=ask.timeout is not None
         )
         running.call = call
         self._owner[id(call)] = running
@@ -284,7 +284,7 @@ class SimulatedClient:
         else:
             assert session is not None or call.withdrawn
             how, value = ("error", call.value[0]) if call.status == Status.ERROR else ("ok", call.value)
-            if call.lane is not None:
+            if call.call_slot is not None:
                 session.finish(call)
             outcome = Outcome(how, value, session)
         if running.released is not None:
@@ -335,8 +335,8 @@ class SimulatedClient:
             self._go_without(running, call)
             return
         assert fate is Fate.WITHDRAW, "only what parks has a timeout here"
-        self._session_of(call).withdraw(call, ask.manner.expired)
-        if ask.manner.patience:
+        self._session_of(call).withdraw(call, ask.policy.expired)
+        if ask.policy.patience:
             left = max(0.0, deadline.last - self.now())
             self._kernel.at(int(left * 1e6 / self._rate), self._go_without, running, call)
         self._wake()
@@ -419,4 +419,4 @@ class SimulatedClient:
 
 def _expired(ask: Ask) -> Outcome:
     """As a call ends whose time is up, and of which nothing is to be heard."""
-    return Outcome("error", ask.manner.expired, None) if ask.manner.expired else Outcome("ok", False, None)
+    return Outcome("error", ask.policy.expired, None) if ask.policy.expired else Outcome("ok", False, None)

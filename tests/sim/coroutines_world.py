@@ -16,9 +16,9 @@ from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 from unittest import mock
 
-from dthreading.asyncio import shared
-from dthreading.connection import loops
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from dthreading.asyncio import async_proxies
+from dthreading.connection import event_loops
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.coroutines.cancelling import Rounds
 from tests.sim import programs_world
 from tests.sim.plan import Mishap, Part, Plan
@@ -126,7 +126,7 @@ class CoroutinesWorld(ProgramsWorld):
         """What processes that were killed have said is not waited for at the end of the real one."""
         unheard = SimpleNamespace(warning=lambda *_, **__: None, error=lambda *_: None)
         with (
-            mock.patch.multiple(loops, _unanswered=set(), logger=unheard),
-            mock.patch.object(shared, "logger", unheard),
+            mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
+            mock.patch.object(async_proxies, "logger", unheard),
         ):
             super().run()

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from replicas.database.messages import Append, Batch, Confirm, Doubt, Found, Home, Question, Read, Take, Written
-from replicas.objects.limits import MACHINE_VERSION
+from replicas.database.requests import Append, Batch, Confirm, Doubt, Found, Home, Question, Read, Take, Written
+from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.types import Member
 from replicas.storage import SnapshotHeader
 

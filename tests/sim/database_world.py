@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from replicas.database.log import DatabaseLog
-from replicas.database.messages import Chore, Doubt, Lost, Question, Save
+from replicas.database.database_log import DatabaseLog
+from replicas.database.requests import Chore, Doubt, Lost, Question, Save
 from replicas.machine.core import Machine
 from replicas.paxos.types import NO_BALLOT
 from replicas.replica.core import Replica

@@ -19,10 +19,10 @@ from unittest import mock
 
 import dthreading
 import dthreading.asyncio
-import dthreading.connection.tasks  # which a process loads late, and a bug may be planted in
+import dthreading.connection.task_waits  # which a process loads late, and a bug may be planted in
 from dthreading import config
-from dthreading.connection import deadlocks, long_waits, runtime, threads
-from dthreading.primitives import entering, ownable
+from dthreading.connection import deadlock_reports, long_waits, runtime, thread_ids
+from dthreading.primitives import ownable, with_statement
 from dthreading.wire.nonces import marked
 from replicas.replica.core import Replica
 from tests.sim import coroutines_world, processes, programs_world, strands
@@ -95,11 +95,11 @@ class DeadlocksWorld(CoroutinesWorld):
     def run(self) -> None:
         self.kernel.at(LOOK_US, self._look)
         with (
-            mock.patch.object(deadlocks, "logger", SimpleNamespace(warning=self._warned)),
-            mock.patch.object(entering, "logger"),
+            mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
+            mock.patch.object(with_statement, "logger"),
             mock.patch.object(ownable, "logger"),
             mock.patch.multiple(long_waits, logger=SimpleNamespace(hears=lambda _: False), _wait=wait, endless={}),
-            mock.patch.object(threads, "_OURS", (threads._OURS, processes.__file__, strands.__file__)),
+            mock.patch.object(thread_ids, "_OURS", (thread_ids._OURS, processes.__file__, strands.__file__)),
         ):
             super().run()
 

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from dthreading.connection.dialing import Dialer
-from dthreading.connection.route import Route
+from dthreading.connection.dialer import Dialer
+from dthreading.connection.server_rotation import Route
 from dthreading.errors import ProtocolError, from_wire
 from dthreading.session.core import ClientSession
 from dthreading.wire import codec, messages

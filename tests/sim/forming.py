@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's place in its group, as the daemon's joining.py finds it: the shipping Formation, and nothing else.
+"""A replica's place in its group, as the daemon's bootstrap.py finds it: the shipping Formation, and nothing else.
 
 Simulated groups are formed before their world begins. What is left to find out is whether a directory is still the one
 that the group was formed with: a replica whose data is gone says so to everybody, hears that the group exists, and ends

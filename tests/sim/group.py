@@ -18,7 +18,6 @@ from replicas.paxos.types import Configuration, Timing
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import Formation, FormationStatus
-from replicas.replica.messages import SnapshotPart
 from replicas.replica.output import (
     BeginSnapshot,
     FinishSnapshot,
@@ -28,7 +27,8 @@ from replicas.replica.output import (
     SnapshotChunk,
     SnapshotWork,
 )
-from replicas.replica.snapshots import Cutting
+from replicas.replica.peer_messages import SnapshotPart
+from replicas.replica.snapshot_policy import SnapshotCut
 from replicas.storage import (
     SnapshotDamaged,
     SnapshotHeader,
@@ -154,7 +154,7 @@ class GroupProgram:
         return self._member(storage, Admission(self.replica, self._configuration, ()), now_ms)
 
     def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
-        """A replica that has its place in the group, as `daemon/running.py` makes one."""
+        """A replica that has its place in the group, as `daemon/lifecycle.py` makes one."""
         if storage.snapshot is not None:
             machine = Machine.restore(self._contents())
             assert machine.digest == storage.snapshot.digest, "a snapshot is not of the state that its header names"
@@ -351,7 +351,7 @@ class GroupProgram:
         if isinstance(core, Replica):
             self._cut_often(core._cutting)
 
-    def _cut_often(self, cutting: Cutting) -> None:
+    def _cut_often(self, cutting: SnapshotCut) -> None:
         """Fifty thousand entries would be more than a simulated life: snapshots come sooner here."""
         if not cutting.busy and cutting._entries >= self._snapshot_every:
             cutting.applied(10**9)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica whose guests have to show who they are: the daemon's own `Clients`, `Credentials` and `Renewing`, over a
+"""A replica whose guests have to show who they are: the daemon's own `Clients`, `Credentials` and `Revocation`, over a
 transport that is messages, with a clock and a secret file of the world's.
 """
 
@@ -17,7 +17,7 @@ from dthreading.wire.rights import Rights
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.renewing import Renewing
+from replicas.daemon.sockets.revocation import Revocation
 from replicas.replica.core import Replica
 from tests.sim.checkers import WatchedProgram
 from tests.sim.group import ConnectionEnded, ToClient
@@ -102,7 +102,7 @@ class Guard:
         self.clients = Clients(self, self.outgoing, self.file, limiter, CONNECTIONS_MAX)
         self.wires: dict[int, Wire] = {}
         loop: Any = SimpleNamespace(call_later=self._later)
-        Renewing(self.file, self.clients, loop).start()
+        Revocation(self.file, self.clients, loop).start()
 
     def _later(self, delay_s: float, action: Callable[[], None]) -> None:
         program = self._program

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading.connection import dialing
+from dthreading.connection import dialer
 from dthreading.wire.keys import Keys
-from replicas.daemon.sockets import clients, renewing
+from replicas.daemon.sockets import clients, revocation
 from tests.sim.checkers.rights import SERVED_ON_US, GuardedWatch, Rightful
 from tests.sim.guard import GUESTS, Clock, GuardedProgram
 from tests.sim.guests import EPOCH_S, Guest
@@ -66,9 +66,9 @@ class GuardedWorld(World):
         chance = SimpleNamespace(urandom=self.kernel.luck("nonces").randbytes)
         with (
             mock.patch.object(clients, "time", self.clock),
-            mock.patch.object(renewing, "time", self.clock),
+            mock.patch.object(revocation, "time", self.clock),
             mock.patch.object(clients, "os", chance),
-            mock.patch.object(dialing, "logger", SimpleNamespace(debug=self._told, warning=self._told)),
+            mock.patch.object(dialer, "logger", SimpleNamespace(debug=self._told, warning=self._told)),
         ):
             super().run()
 

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading.connection import keeping
+from dthreading.connection import keep_protocol
 from dthreading.errors import GroupUnreachable, LockLost
-from dthreading.primitives import holds, local, locks, ownable
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from dthreading.primitives import holds, kept_locks, locks, ownable
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.mutants.planting import PLANTED
 from tests.sim import programs_world
 from tests.sim.checkers.lock_models import Lock
@@ -38,7 +38,7 @@ __all__ = ["KeepingWorld", "plan_of"]
 TROUBLE_US: Final = 12_000_000
 USES: Final = 3
 """In the place of the product's number: a world has more ends of keeping for its time."""
-STOPPED_IN: Final = frozenset(module.__file__ for module in (keeping, holds, local, locks, ownable))
+STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, ownable))
 PARTS: Final = ("c1", "c2")
 
 
@@ -177,7 +177,7 @@ class Locks(Program):
         assert not others, f"{process.name} holds {lock.name}, and so does {others}"
         guarded.inside[process] = losses
         try:
-            if lock._proxy_holds.local is not None and lock._proxy_holds.local.holder(local.ANYBODY):
+            if lock._proxy_holds.local is not None and lock._proxy_holds.local.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
@@ -205,7 +205,7 @@ class KeepingWorld(programs_world.ProgramsWorld):
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
-        with mock.patch.object(holds, "USES", USES), mock.patch.multiple(local, USES=USES, USES_MAX=2 * USES):
+        with mock.patch.object(holds, "USES", USES), mock.patch.multiple(kept_locks, USES=USES, USES_MAX=2 * USES):
             super().run()
 
     def _all_is_well(self) -> bool:

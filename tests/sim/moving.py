@@ -2,7 +2,7 @@
 """A replica of a group whose members change: it may come late, move, be taken out, and meets others as links are made.
 
 Its id is the log's to give, so here a replica and the machine that it runs on have numbers of their own. Whom it has
-links with it says itself; whom it listens to is settled when a connection is made, by `Entrance.refusal`, as in the
+links with it says itself; whom it listens to is settled when a connection is made, by `Gatekeeper.refusal`, as in the
 daemon. Both ends of an introduction are read from the two programs at the moment at which its first message arrives.
 """
 
@@ -13,13 +13,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.wire import messages as wire
-from replicas.daemon.entering.entrance import Entrance
-from replicas.daemon.sockets.linking import Introduction
-from replicas.replica.acquaintance import LATER, REMOVED, Objection
+from replicas.daemon.entering.gatekeeper import Gatekeeper
+from replicas.daemon.sockets.peer_link import Introduction
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import FormationStatus
-from replicas.replica.messages import Learning
+from replicas.replica.known_peers import LATER, REMOVED, Objection
+from replicas.replica.peer_messages import Learning
 from tests.sim.checkers.watched import WatchedProgram
 from tests.sim.forming import Forming
 from tests.sim.group import ConnectionEnded, ToClient
@@ -39,7 +39,7 @@ __all__ = ["Join", "MovingProgram", "Objected"]
 KNOCK_US = 2_000_000
 """So long after the last message on a link it is made sure that the link is there."""
 DIAL_MS = (50, 1_000)
-"""The pauses of a link that is refused, as `daemon/linking.py` has them."""
+"""The pauses of a link that is refused, as `daemon/sockets/peer_link.py` has them."""
 
 
 class Objected(NamedTuple):
@@ -184,13 +184,13 @@ class MovingProgram(WatchedProgram):
         self._members_watch.members.overhear(self, core)
 
     def _admitted(self, admission: Admission) -> None:
-        """As `Entrance.admitted`."""
+        """As `Gatekeeper.admitted`."""
         self._members_watch.members.admitted(admission.seeds)
         core = self.core
         if isinstance(core, Replica):
             for replica, address in admission.seeds:
                 if replica != self.replica:
-                    core.acquaintance.met(replica, address, core.machine)
+                    core.known_peers.met(replica, address, core.machine)
             return
         assert self._storage is not None
         self._storage.form(admission.encode())
@@ -240,7 +240,7 @@ class MovingProgram(WatchedProgram):
         return there is not None and there.replica != replica and self.links.get(there.replica) == there.address
 
     def introduction(self, to: int) -> Introduction:
-        """As `Entrance.introduction`."""
+        """As `Gatekeeper.introduction`."""
         core = self.core
         cluster = core.paxos.configuration.cluster if isinstance(core, Replica) else ""
         return Introduction(cluster, self.replica, self.incarnation, to, self.address)
@@ -257,7 +257,7 @@ class MovingProgram(WatchedProgram):
         if not to or sender.core is None:
             return 0  # it has hung up since
         introduction = sender.introduction(to)
-        objection = Entrance.refusal(_Door(self), introduction)  # type: ignore[arg-type]
+        objection = Gatekeeper.refusal(_Door(self), introduction)  # type: ignore[arg-type]
         if objection is None:
             if introduction.cluster:  # else it only asks who is empty, and nothing else is taken from it
                 self._members_watch.members.listens(self.replica, introduction.replica, introduction.incarnation)
@@ -340,7 +340,7 @@ class MovingProgram(WatchedProgram):
 
 
 class _Door:
-    """What `Entrance.refusal` looks at."""
+    """What `Gatekeeper.refusal` looks at."""
 
     def __init__(self, program: MovingProgram) -> None:
         self.core = program.core if isinstance(program.core, Replica) else None
@@ -348,7 +348,7 @@ class _Door:
         self._formation = program._formation
 
     def _judged(self, core: Replica, introduction: Introduction) -> Objection | None:
-        return Entrance._judged(self, core, introduction)  # type: ignore[arg-type]
+        return Gatekeeper._judged(self, core, introduction)  # type: ignore[arg-type]
 
     def _wake(self) -> None:
         """The turn follows by itself."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from replicas.machine.core import Machine
 from replicas.paxos.types import Member
-from replicas.replica import changing
+from replicas.replica import reconfiguration
 from replicas.replica.core import Replica
 from tests.sim.checkers.members import MEMBERS_MAX, NEAR_ENTRIES, MembersWatch, Newcomer
 from tests.sim.disk import SimulatedDisk
@@ -193,7 +193,7 @@ class MovingWorld(World):
     def may_lose(self, host: Host) -> bool:
         """A majority must be left of the members, whatever is being changed: no design survives less."""
         replica = self.programs[host.number].replica
-        if replica not in self.members or any(errand.removes for errand in self.errands):
+        if replica not in self.members or any(async_call.removes for async_call in self.errands):
             return False
         if any(one.core.paxos.changing for one in self.hosts.values() if isinstance(one.core, Replica)):
             return False
@@ -215,11 +215,11 @@ class MovingWorld(World):
     def run(self) -> None:
         for wish in self.plan.wishes:
             self.kernel.at(wish.at_us, self.wish, wish.kind, random.Random(wish.seed))
-        near, changing.NEAR_ENTRIES = changing.NEAR_ENTRIES, NEAR_ENTRIES  # type: ignore[misc]
+        near, reconfiguration.NEAR_ENTRIES = reconfiguration.NEAR_ENTRIES, NEAR_ENTRIES  # type: ignore[misc]
         try:
             super().run()
         finally:
-            changing.NEAR_ENTRIES = near  # type: ignore[misc]
+            reconfiguration.NEAR_ENTRIES = near  # type: ignore[misc]
 
     def wish(self, kind: str, luck: random.Random) -> None:
         """An operator begins with that."""
@@ -253,8 +253,8 @@ class MovingWorld(World):
 
     def _make_peace(self) -> None:
         super()._make_peace()
-        for errand in self.errands:
-            errand.finish()
+        for async_call in self.errands:
+            async_call.finish()
 
     def _machines(self) -> list[Machine | None]:
         """The members', but for those whose data is gone."""
@@ -269,10 +269,10 @@ class MovingWorld(World):
     def _all_is_well(self) -> bool:
         self._replace_the_stranded()
         return (
-            all(errand.over for errand in self.errands)
+            all(async_call.over for async_call in self.errands)
             and not any(self._is_coming(newcomer) for newcomer in self.watch.members.newcomers)
             and not any(self._lingers(program) for program in self.programs.values())
-            and all(self._is_at_home(client) for client in self.clients)
+            and all(self._is_local(client) for client in self.clients)
             and super()._all_is_well()
         )
 
@@ -296,7 +296,7 @@ class MovingWorld(World):
         )
         return asks or any(node_of(address) in told for address in self._member_addresses)
 
-    def _is_at_home(self, client: Any) -> bool:
+    def _is_local(self, client: Any) -> bool:
         """It is connected to a member, and knows them all."""
         if client.session.over or (client.finished and not client.session.id):
             return True
@@ -318,6 +318,6 @@ class MovingWorld(World):
         known = self.watch.members
         lines = [f"members {known.configuration.ids}, newcomers {known.newcomers}, lost {self.lost}"]
         lines += [f"machine {node} lingers" for node, program in self.programs.items() if self._lingers(program)]
-        lines += [f"{client.name} is not at home" for client in self.clients if not self._is_at_home(client)]
+        lines += [f"{client.name} is not at home" for client in self.clients if not self._is_local(client)]
         lines += [f"machine {node} is replica {program.replica}" for node, program in self.programs.items()]
         return "\n".join([*lines, *map(str, self.errands), super().describe()])

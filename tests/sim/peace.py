@@ -67,7 +67,7 @@ class Peace:
         # One election more, and whatever the last of it brings about can be seen.
         self._kernel.run_until(self._kernel.now_us + (OVER_ELECTIONS + 1) * self._election_us)
         self._settle()
-        self._silence()
+        self._last_heard()
         self._promptness()
 
     def after_all_but_some(self) -> None:
@@ -88,7 +88,7 @@ class Peace:
         cost = f"somebody came back, and that has cost the leader {leader}:\n{world.describe()}"
         assert world.leader() == leader, cost
         assert bool(above) <= again <= above, cost
-        self._silence()
+        self._last_heard()
         self._promptness()
 
     def _settle(self) -> None:
@@ -170,7 +170,7 @@ class Peace:
         followers = [world.hosts[number].core for number in members if number != leader]
         return all(core.role is Role.FOLLOWER and core.leader == leader for core in followers)
 
-    def _silence(self) -> None:
+    def _last_heard(self) -> None:
         """Nothing is asked for: the leader stays, nobody doubts it, and little more than heartbeats is said."""
         world = self._world
         leader, reigns = world.leader(), world.agreement.reigns

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from dthreading import config
 from dthreading.config import Settings
-from dthreading.connection import reading, runtime
+from dthreading.connection import reader, runtime
 from dthreading.connection.client import GIVE_WAY_S, Client
 from dthreading.connection.service import Service
-from dthreading.connection.serving import NEVER
-from dthreading.connection.threads import rename
+from dthreading.connection.service_thread import NEVER
+from dthreading.connection.thread_ids import rename
 from dthreading.errors import GroupUnreachable
-from dthreading.primitives import records
+from dthreading.primitives import process_records
 from dthreading.session import Answer, PendingCall, Target
 from tests.sim.client import SWITCH_US, SimulatedClient
 from tests.sim.network import evenly
@@ -64,7 +64,7 @@ class _Client(Client):
         try:
             return super().call(*arguments, **named)
         except GroupUnreachable:
-            if not strand.asked[-1].manner.hands_out:  # else it may have been granted, and is given back
+            if not strand.asked[-1].policy.hands_out:  # else it may have been granted, and is given back
                 self._process.undone(strand.asked[-1])
             raise
 
@@ -72,7 +72,7 @@ class _Client(Client):
         self._process.thread()
         return super().tell(*arguments)
 
-    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Nothing: when a proxy ends may be up to the collector, and that comes when it likes."""
 
     def _begin(self, call: PendingCall) -> None:
@@ -141,7 +141,7 @@ class Process(SimulatedClient):
         # What is global in a process, and its own.
         self._own: dict[tuple[Any, str], Any] = {
             (config, "_bound"): settings,
-            (records, "_known"): type(records._known)(),
+            (process_records, "_known"): type(process_records._known)(),
             (runtime, "_clients"): {runtime._CLIENT: _Client(self, settings, self._service)},
         }
 
@@ -215,7 +215,7 @@ class Process(SimulatedClient):
         with self._in_place():
             for strand in strands:
                 strand.end()
-            records.forget_all()
+            process_records.forget_all()
 
     def _die(self, *, heard: bool) -> None:
         super()._die(heard=heard)
@@ -250,7 +250,7 @@ class Process(SimulatedClient):
         self._let_woken_run()
 
     def _tell_news(self) -> None:
-        reading.tell(self._news, self._service._reporter.refused)
+        reader.tell(self._news, self._service._reporter.refused)
         self._let_woken_run()
 
     def _let_woken_run(self) -> None:

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
-from dthreading.connection import dialing, reporting
+from dthreading.connection import dialer, session_events
 from tests.sim import mishaps
 from tests.sim.plan import Mishap, Part, Plan
 from tests.sim.processes import Process
@@ -61,7 +61,7 @@ class ProgramsWorld(World):
         """And no thread is left over."""
         told = SimpleNamespace(debug=self._told, info=self._told, warning=self._told, error=self._told)
         try:
-            with mock.patch.object(dialing, "logger", told), mock.patch.object(reporting, "logger", told):
+            with mock.patch.object(dialer, "logger", told), mock.patch.object(session_events, "logger", told):
                 super().run()
         finally:
             for client in self.clients:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
 import dthreading
-from replicas.objects.limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.sim import programs_world
 from tests.sim.checkers.promised import heard
 from tests.sim.programs import LOSSES, NEVER, Program

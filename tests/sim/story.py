@@ -41,7 +41,7 @@ class Narrowed:
             return True
         handle = re.search(r"\bhandle=(\d+)", line)
         if handle is None:
-            return "lane=" not in line
+            return "call_slot=" not in line
         known = session[1], handle[1]
         if f"name={self._name!r}" in line:
             self._handles.add(known)

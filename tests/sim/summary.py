@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
-from replicas.replica import messages as peers
+from replicas.replica import peer_messages as peers
 from tests.sim.checkers.members import MEMBERS_SOMETIMES
 from tests.sim.checkers.sometimes import SOMETIMES
 from tests.sim.guests import SOMETIMES as GUESTS_SOMETIMES

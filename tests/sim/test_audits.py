@@ -11,9 +11,9 @@ import os
 
 import pytest
 
-from replicas.replica.auditing import Auditing
+from replicas.replica.auditor import Auditor
 from replicas.replica.core import Replica
-from replicas.replica.messages import Account
+from replicas.replica.peer_messages import Account
 from tests.sim.running import DRAWN
 from tests.sim.running import world_of as drawn_world
 from tests.sim.world import World
@@ -36,13 +36,13 @@ def world_of(seed: int) -> World:
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The slots of all accounts that anybody has told another."""
     slots: list[int] = []
-    hears = Auditing.heard
+    hears = Auditor.heard
 
-    def noted(auditing: Auditing, source: int, account: Account) -> None:
+    def noted(auditing: Auditor, source: int, account: Account) -> None:
         slots.append(account.slot)
         hears(auditing, source, account)
 
-    monkeypatch.setattr(Auditing, "heard", noted)
+    monkeypatch.setattr(Auditor, "heard", noted)
     return slots
 
 
@@ -53,4 +53,4 @@ def test_no_sound_replica_is_found_wrong(seed: int, heard: list[int]) -> None:
     world.run()  # a verdict ends it
     assert len(set(heard)) > 5
     cores = [host.core for host in world.hosts.values() if isinstance(host.core, Replica)]
-    assert not any(core._auditing._doubted or core._auditing._told for core in cores)
+    assert not any(core._auditor._doubted or core._auditor._told for core in cores)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.types import AcceptedEntry, Ballot, Configuration, Entry, EntryKind, Member
 from replicas.paxos.values import encode_ballot, encode_configuration
@@ -49,7 +49,7 @@ def test_a_wish_comes_true(kind: str) -> None:
     """Where nothing goes wrong each ends with a verdict, and most with other members."""
     world = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
     assert world.kernel.seen[f"wish: {kind}"] >= 2
-    assert all(errand.over for errand in world.errands)
+    assert all(async_call.over for async_call in world.errands)
     changed = world.watch.members.configuration.epoch > 1
     assert changed or kind in {"transfer", "blunder", "two at once"}
 
@@ -119,8 +119,8 @@ class _Log:
         self.watch.members.witnessed(self.machine, entry)
 
     def admit(self, number: int) -> None:
-        admit = commands.Admit(f"r{number}", bytes([number]), 0, True)
-        self.add(EntryKind.COMMAND, commands.codec.encode(admit))
+        admit = log_commands.Admit(f"r{number}", bytes([number]), 0, True)
+        self.add(EntryKind.COMMAND, log_commands.codec.encode(admit))
 
     def configure(self, *numbers: int, **changed: Any) -> None:
         members = tuple(Member(number, f"r{number}", bytes([number])) for number in numbers)

@@ -7,9 +7,9 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from dthreading.session.calls import ACQUIRE, READ, RELEASE, Manner, PendingCall, Target
+from dthreading.session.calls import ACQUIRE, READ, RELEASE, CallPolicy, PendingCall, Target
 from dthreading.session.core import ClientSession
-from dthreading.session.fate import Deadline
+from dthreading.session.retry_policy import Deadline
 
 __all__ = ["Ask", "Outcome", "Running", "Sleep", "Thread"]
 
@@ -20,7 +20,7 @@ class Ask(NamedTuple):
     target: Target
     operation: str
     arguments: tuple[Any, ...]
-    manner: Manner = ACQUIRE
+    policy: CallPolicy = ACQUIRE
     timeout: float | None = None
     others: tuple[Target, ...] = ()
 
@@ -79,6 +79,6 @@ class Running:
         ask = self.ask
         if ask is None or self.interrupted or self.released or (self.call is None and self.answered is None):
             return False
-        if ask.manner is RELEASE:
+        if ask.policy is RELEASE:
             return ask.operation != "release" or ask.target.kind == "Lock"
-        return ask.manner.parks or ask.manner.hands_out or ask.manner is READ
+        return ask.policy.parks or ask.policy.hands_out or ask.policy is READ

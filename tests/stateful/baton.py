@@ -74,7 +74,7 @@ class Baton:
             worker.baton, worker.outcome = self, ()
         self.on_turn: Callable[[Worker], None] = lambda _: None
         """Called before a worker runs."""
-        self.at_home = False
+        self.is_local = False
         """What ours is compared with is private as yet: then Ctrl-C does to it what it does in the standard library."""
         self._able: deque[Worker] = deque()
         self._waiting: dict[Worker, float | None] = {}

@@ -16,7 +16,15 @@ from types import SimpleNamespace
 from typing import Any, ClassVar
 from unittest import mock
 
-from dthreading.primitives import home, home_company, home_conditions, home_locks, home_rooms, home_signals, home_simple
+from dthreading.primitives import (
+    local,
+    local_conditions,
+    local_lock_group,
+    local_locks,
+    local_monitor,
+    local_signals,
+    local_simple_queue,
+)
 from tests.stateful.baton import Baton, BatonLock, FreeLock, Worker, current
 
 LOOK_S = 1e6
@@ -69,7 +77,7 @@ class BatonRLock(BatonLock):
         return f"<owner={self._owner} count={self._count}>"
 
 
-class BatonWaiter(home_company.Waiter):
+class BatonWaiter(local_lock_group.Waiter):
     """Who waits for a private condition, among workers."""
 
     latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
@@ -134,12 +142,12 @@ def _clock() -> float:
     return _monotonic() if worker is None or worker.baton is None else worker.baton.time()
 
 
-_monotonic = home_rooms.monotonic
+_monotonic = local_monitor.monotonic
 
 
 @contextmanager
 def homes(baton: Baton) -> Iterator[None]:
-    """Whatever is made meanwhile, in this thread and by the workers, can be at home there. Nothing else is."""
+    """Whatever is made meanwhile, in this thread and by the workers, can be local there. Nothing else is."""
     making = _thread.get_ident()
 
     def lock() -> Any:
@@ -147,29 +155,29 @@ def homes(baton: Baton) -> Iterator[None]:
         return BatonLock(baton) if ours else _thread.allocate_lock()
 
     sharing = BatonRLock(baton)
-    real_queue, real_signals = queue.threading, home_signals._threading
+    real_queue, real_signals = queue.threading, local_signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
-        (home, {"sharing": sharing}),
-        (home_locks, {"sharing": sharing, "monotonic": _clock, "LOOK_S": LOOK_S, "LOOK_S_MAX": LOOK_S}),
-        (home_locks.LockAtHome, {"_home_make": staticmethod(lock)}),
-        (home_locks.RLockAtHome, {"_home_make": partial(BatonRLock, baton)}),
-        (home_rooms, {"sharing": sharing, "monotonic": _clock}),
-        (home_rooms, {"_thread": _but(_thread, allocate_lock=lock)}),
-        (home_simple, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
-        (home_company, {"sharing": sharing, "monotonic": _clock}),
-        (home_company, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
-        (home_conditions, {"sharing": sharing, "Waiter": BatonWaiter}),
-        (home_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
+        (local, {"sharing": sharing}),
+        (local_locks, {"sharing": sharing, "monotonic": _clock, "LOOK_S": LOOK_S, "LOOK_S_MAX": LOOK_S}),
+        (local_locks.LocalLock, {"_local_make": staticmethod(lock)}),
+        (local_locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
+        (local_monitor, {"sharing": sharing, "monotonic": _clock}),
+        (local_monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
+        (local_simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
+        (local_lock_group, {"sharing": sharing, "monotonic": _clock}),
+        (local_lock_group, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
+        (local_conditions, {"sharing": sharing, "Waiter": BatonWaiter}),
+        (local_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
         (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),
     ]
-    former = set(home.homes)
-    home.homes.clear()
+    former = set(local.homes)
+    local.homes.clear()
     with ExitStack() as stack:
         for where, values in changes:
             stack.enter_context(mock.patch.multiple(where, **values))
         yield
-    home.homes.update(former)
+    local.homes.update(former)
 
 
 def _but(module: Any, **others: Callable[[], Any]) -> Any:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Duels in which ours begins as a private object of the first process, and is shared in the middle of everything.
 
-The standard library's side is told when that happens (`Baton.at_home`): Ctrl-C does other things before than after.
+The standard library's side is told when that happens (`Baton.is_local`): Ctrl-C does other things before than after.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-from dthreading.primitives import inheriting
-from dthreading.primitives.home import AtHome
+from dthreading.primitives import forking
+from dthreading.primitives.local import Local
 from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import READ
 from tests.stateful.baton import Worker
@@ -38,7 +38,7 @@ def by_reading(it: Any) -> Any:
 
 def by_fork(it: Any) -> Any:
     """What happens in the parent. What the child gets from there, `hand_over` gives to another process."""
-    inheriting._before_fork()
+    forking._before_fork()
     return it
 
 
@@ -62,14 +62,14 @@ class MovingDuel(Duel):
     """The threads of the other process have nothing until it is handed over."""
 
     def _surroundings(self) -> AbstractContextManager[object]:
-        self.is_private = self.theirs.baton.at_home = True
+        self.is_private = self.theirs.baton.is_local = True
         return homes(self.ours.baton)
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         self.processes.enter(0)
         made = make(OURS, self.ours.world, lambda _: {})
         self.original = made["it"]
-        assert isinstance(self.original, AtHome)
+        assert isinstance(self.original, Local)
         return [made, *[{}] * (process_count - 1)]
 
     # --- the move
@@ -82,7 +82,7 @@ class MovingDuel(Duel):
 
         def theirs(objects: dict[str, Any], _: Any) -> None:
             with getattr(objects["it"], "_cond", nullcontext()) if self.is_private else nullcontext():
-                self.is_private = self.theirs.baton.at_home = False
+                self.is_private = self.theirs.baton.is_local = False
 
         def ours(objects: dict[str, Any], _: Any) -> None:
             self.ours.objects[thread] = {**objects, name: move(objects[name])}
@@ -119,14 +119,14 @@ class MovingDuel(Duel):
     @property
     def _at_home(self) -> list[Worker]:
         """Those who wait there for a lock."""
-        return list(getattr(getattr(self.original, "_home_lock", None), "_line", ()))
+        return list(getattr(getattr(self.original, "_local_lock", None), "_line", ()))
 
     @property
-    def are_some_at_home(self) -> bool:
+    def are_some_local(self) -> bool:
         """Whether a lock has moved while it was held, and others wait for it at home as yet. They look for it now and
         then: so whoever asks the group meanwhile may have it before them, and they may have it late.
         """
-        return not isinstance(self.original, AtHome) and bool(self._at_home)
+        return not isinstance(self.original, Local) and bool(self._at_home)
 
     def let_them_look(self) -> None:
         """After that they wait in the group."""
@@ -134,7 +134,7 @@ class MovingDuel(Duel):
         self._compare("those who wait at home look for the lock")
 
     def pass_time(self, seconds: float) -> None:
-        if self.are_some_at_home:
+        if self.are_some_local:
             self.let_them_look()
         super().pass_time(seconds)
 
@@ -150,7 +150,7 @@ class MovingDuel(Duel):
 
     def has_stale_hold(self, thread: int) -> bool:
         it = self.ours.objects[thread]["it"]
-        return not isinstance(it, AtHome) and it._proxy_settled and super().has_stale_hold(thread)
+        return not isinstance(it, Local) and it._proxy_settled and super().has_stale_hold(thread)
 
     def is_acting(self) -> bool:
         return bool(self.theirs.world.gate._line)

@@ -54,7 +54,7 @@ class _Leaving:
     """Who was notified and is struck does what it waited for, and hears of it then; but not at home."""
 
     def _goes_on(self, baton: Baton) -> bool:
-        return self.goes_on and not baton.at_home
+        return self.goes_on and not baton.is_local
 
     def wait(self, timeout: float | None = None) -> bool:
         """As the standard library's, but for the line before the lock is taken again."""
@@ -65,7 +65,7 @@ class _Leaving:
         self._waiters.append(waiter)
         saved = self._release_save()
         baton, passes_on = waiter._baton, False
-        hands_on = baton.at_home or isinstance(self._lock, FreeLock)
+        hands_on = baton.is_local or isinstance(self._lock, FreeLock)
         baton.strike()  # put off before, and now it would wait again
         try:
             # Where no time is given, too, whoever got the lock just now comes first: it may there, and so it does here.
@@ -95,7 +95,7 @@ class _Breaking:
         try:
             super()._wait(timeout)
         except KeyboardInterrupt:
-            if self._state == 0 and not self._cond._lock._baton.at_home:
+            if self._state == 0 and not self._cond._lock._baton.is_local:
                 self._break()
             raise
 

@@ -17,8 +17,8 @@ import dthreading.primitives.conditions
 from dthreading import config
 from dthreading.connection import runtime
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.primitives import records
-from dthreading.session import Answer, ClientSession, Manner, PendingCall, Target
+from dthreading.primitives import process_records
+from dthreading.session import Answer, CallPolicy, ClientSession, PendingCall, Target
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status
@@ -105,7 +105,7 @@ class SteppedClient:
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
@@ -113,18 +113,18 @@ class SteppedClient:
         within: int = 0,
     ) -> Answer:
         assert within in {0, self.session}, "no session ends here"
-        call = self._begin(PendingCall(target, operation, arguments, manner, others, tell=timeout is not None))
-        return self._end(call, timeout if manner.parks else None, kept)
+        call = self._begin(PendingCall(target, operation, arguments, policy, others, tell=timeout is not None))
+        return self._end(call, timeout if policy.parks else None, kept)
 
     def begin(
         self,
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         others: tuple[Target, ...] = (),
     ) -> PendingCall:
-        return self._begin(PendingCall(target, operation, arguments, manner, others, tell=True))
+        return self._begin(PendingCall(target, operation, arguments, policy, others, tell=True))
 
     def _begin(self, call: PendingCall) -> PendingCall:
         if self.over:
@@ -150,7 +150,7 @@ class SteppedClient:
         try:
             self._settle(call, timeout)
         except KeyboardInterrupt:  # as in `Client.call`
-            if call.manner.interrupt_keeps:
+            if call.policy.interrupt_keeps:
                 self._keep(call, kept)
             else:
                 self.leave(call)
@@ -173,23 +173,23 @@ class SteppedClient:
         """Nothing is said ahead here: nobody would hear that it was refused, and all answers are compared."""
         return False
 
-    def call_each(self, target: Target, operation: str, each: Any, manner: Manner) -> None:
+    def call_each(self, target: Target, operation: str, each: Any, policy: CallPolicy) -> None:
         for arguments in each:
-            self.call(target, operation, arguments, manner)
+            self.call(target, operation, arguments, policy)
 
     def _settle(self, call: PendingCall, seconds: float | None) -> None:
         while not call.settled:
-            assert call.manner.parks, f"{call.operation} must not wait"
+            assert call.policy.parks, f"{call.operation} must not wait"
             if not self._group.baton.wait(seconds):
                 assert call.parked_at is not None, "who waits was told so"
-                self._session.withdraw(call, call.manner.expired)
+                self._session.withdraw(call, call.policy.expired)
                 self.exchange()
                 seconds = None
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
         while not call.settled:
             try:
-                self._session.withdraw(call, call.manner.expired)
+                self._session.withdraw(call, call.policy.expired)
                 self.exchange()
                 self._settle(call, None)
             except KeyboardInterrupt:
@@ -213,7 +213,7 @@ class SteppedClient:
     def holds_are_valid(self, session: int) -> bool:
         return session == self._session.id != 0
 
-    def detach(self, target: Target, leash: object = None) -> None:
+    def detach(self, target: Target, pin: object = None) -> None:
         self._session.detach(target)
 
     def say_goodbye(self) -> None: ...
@@ -233,7 +233,7 @@ class Processes:
     def enter(self, process: int) -> None:
         """From here on its code runs."""
         self._clients[runtime._CLIENT] = self.clients[process]
-        vars(records)["_known"] = self._records[process]
+        vars(process_records)["_known"] = self._records[process]
 
     def make(self, process: int, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         """Its proxies."""
@@ -250,7 +250,7 @@ class Processes:
         self.group.baton.end()
         for process in range(len(self.clients)):
             self.enter(process)
-            records.forget_all()
+            process_records.forget_all()
 
 
 @contextmanager
@@ -258,7 +258,7 @@ def processes(baton: Baton, count: int) -> Iterator[Processes]:
     """So many processes with one group, while the context lasts; their clock is the baton's."""
     former = runtime._clients.pop(runtime._CLIENT, None)
     real_clock = dthreading.primitives.conditions.monotonic
-    real_records = records._known
+    real_records = process_records._known
     try:
         dthreading.primitives.conditions.monotonic = baton.time
         yield (running := Processes(baton, count))
@@ -266,7 +266,7 @@ def processes(baton: Baton, count: int) -> Iterator[Processes]:
     finally:
         dthreading.primitives.conditions.monotonic = real_clock
         runtime._clients.pop(runtime._CLIENT, None)
-        vars(records)["_known"] = real_records
+        vars(process_records)["_known"] = real_records
         if former is None:
             config.unbind()
         else:

@@ -25,7 +25,7 @@ from replicas.objects.lock import Lock, Ownable, RLock
 from replicas.objects.queue import LifoQueue, Queue, SimpleQueue
 from replicas.objects.semaphore import BoundedSemaphore, Semaphore
 from replicas.objects.stores import Sorted
-from replicas.objects.waiting import WaitQueue
+from replicas.objects.wait_queue import WaitQueue
 from tests.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, barrier, conditions, queue, semaphore
 from tests.stateful.test_stateful import try_all
 
@@ -99,7 +99,7 @@ honest_wait = dthreading.Condition.wait
 
 def reset_quietly(self: Barrier, call: Any) -> Any:
     if self.phase == 1:
-        return call.park(self.entrance, (3, False))
+        return call.park(self.gatekeeper, (3, False))
     self.phase = 0
     return None
 
@@ -153,9 +153,9 @@ def keep_what_was_granted(self: Replicated, *_: Any) -> None:
     """Whoever was granted it has gone."""
 
 
-def lose_item(self: SimpleQueue, operation: str, session: int, lane: int, answer: Any) -> None:
+def lose_item(self: SimpleQueue, operation: str, session: int, call_slot: int, answer: Any) -> None:
     """Nobody has it."""
-    self.deliveries.taken_back(session, lane)
+    self.deliveries.taken_back(session, call_slot)
     self._unstake_if_done(session)
 
 
@@ -181,10 +181,10 @@ def pass_on_once_more(self: Condition, waiter: Any) -> None:
     honest_notify(self, 1)
 
 
-def forget_the_undo(self: ClientSession, lane: Any, call: Any) -> None:
+def forget_the_undo(self: ClientSession, call_slot: Any, call: Any) -> None:
     """What was granted in the last moment is not asked back."""
     if not call.settled:
-        honest_undo(self, lane, call)
+        honest_undo(self, call_slot, call)
 
 
 honest_undo = ClientSession._undo

@@ -75,7 +75,7 @@ def private(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
 BY_COPY = 0
 
 
-def test_who_waits_for_a_lock_at_home_follows_it(private):
+def test_who_waits_for_a_lock_local_follows_it(private):
     """It was shared while somebody had it, and another process releases it."""
     duel = private(LOCK, processes=2)
     duel.step(0, *call("it", "acquire"))

@@ -74,7 +74,7 @@ def machine_for(specs: tuple[Spec, ...], kind: type[Duel] = Duel) -> type[RuleBa
                 text, work = self.spec.operations[operation % len(self.spec.operations)]
                 if not self.spec.may(duel, thread, text):
                     return
-                if isinstance(duel, MovingDuel) and duel.are_some_at_home:
+                if isinstance(duel, MovingDuel) and duel.are_some_local:
                     duel.let_them_look()
                     return
                 waiting = duel.waiting

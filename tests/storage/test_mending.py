@@ -12,7 +12,7 @@ import pytest
 from replicas.paxos.types import Ballot, Entry, EntryKind, Promised
 from replicas.storage import Storage, batches
 from replicas.storage.files import SECTOR
-from replicas.storage.mending import _remove_after
+from replicas.storage.repair import _remove_after
 from replicas.storage.segments import segment_indexes, segment_name
 from tests.sim.disk import PowerCut, SimulatedDisk
 from tests.storage.support import accepted, formatted, open_storage, reopen, take_snapshot

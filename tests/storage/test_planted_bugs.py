@@ -26,7 +26,7 @@ def test_a_planted_bug_is_caught(planted: Planted) -> None:
 def test_a_bug_that_cannot_be_planted_is_an_error() -> None:
     """The package has changed: the text must be looked for anew, or the test above would try the package itself."""
     with pytest.raises(AssertionError, match="holds 0 times"):
-        load("nothing", [Edit("log.py", "no such text", "")])
+        load("nothing", [Edit("write_ahead_log.py", "no such text", "")])
 
 
 def test_a_copy_shares_nothing_with_the_package() -> None:

@@ -11,7 +11,7 @@ import pytest
 from replicas.paxos.types import Ballot, Configuration, Member, Promised
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader, SnapshotWriter, Storage, StorageFailed
 from replicas.storage.memory import MemorySnapshotWriter
-from replicas.storage.snapshots import SYNC_SLICE_BYTES
+from replicas.storage.snapshot_file import SYNC_SLICE_BYTES
 from tests.sim.disk import PowerCut, SimulatedDisk
 from tests.storage.support import accepted, entry, formatted, header, open_storage, reopen, take_snapshot, view_of
 

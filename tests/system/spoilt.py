@@ -11,7 +11,7 @@ import sys
 from types import FrameType
 
 from replicas import cli
-from replicas.daemon import running
+from replicas.daemon import lifecycle
 from replicas.machine.core import Machine
 from replicas.replica.core import Replica
 
@@ -38,7 +38,7 @@ def spoil(number: int, frame: FrameType | None) -> None:
 
 
 if __name__ == "__main__":
-    running.Machine = Remembered  # type: ignore[misc]
-    running.Replica = functools.partial(Replica, audit_ms=AUDIT_MS)  # type: ignore[assignment,misc]
+    lifecycle.Machine = Remembered  # type: ignore[misc]
+    lifecycle.Replica = functools.partial(Replica, audit_ms=AUDIT_MS)  # type: ignore[assignment,misc]
     signal.signal(signal.SIGUSR1, spoil)
     sys.exit(cli.main())

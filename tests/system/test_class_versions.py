@@ -116,16 +116,16 @@ class Sum{number}:
     )
     program = """
 import contextlib, threading
-from dthreading.objects import defining, replicated
+from dthreading.objects import registration, replicated
 {classes}
-bring = defining.define
+bring = registration.define
 def define(*about):
     with contextlib.suppress(threading.BrokenBarrierError):
         both.wait(1)  # if the other one comes here as well
     if threading.current_thread().name == "second":
         done.wait()
     bring(*about)
-defining.define = define
+registration.define = define
 
 def add(one, together):
     together.wait()

@@ -273,7 +273,7 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         import itertools
-        from dthreading.connection import keeping
+        from dthreading.connection import keep_protocol
         from dthreading.primitives import holds, local, locks, ownable
         from tests.tracing import interrupted_at
         holds.USES = local.USES = local.USES_MAX = 2

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.disk.opening import open_storage
-from replicas.daemon.entering.beginning import placed
+from replicas.daemon.disk.data_directory import open_storage
+from replicas.daemon.entering.start_mode import placed
 from replicas.daemon.settings.options import parse
 from tests.server.cluster import ROOT, Cluster, Node
 

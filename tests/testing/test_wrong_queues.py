@@ -137,7 +137,7 @@ def test_tasks_not_done_come_again_where_the_queue_redelivers(tell, redelivers, 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
 @pytest.mark.parametrize("back", [(), (1,), (2,), (1, 3), (2, 3), (1, 2, 3), (3, 1), (1, 1)])
 def test_any_item_whose_arrival_was_not_heard_of_may_come_back_and_in_its_order(tell, kind, back):
-    """The lanes by which answers come are shared by all threads of a session, so it need not be a thread's last."""
+    """Call slots are shared by all threads of a session, so it need not be a thread's last."""
     story = tell(kind)
     fill(story, *((3, 2, 1) if kind == "LifoQueue" else (1, 2, 3)))
     for item, thread in ((1, "one"), (2, "other"), (3, "one")):

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
-from replicas.daemon.questions import flaw_of_address
+from replicas.daemon.admin_requests import flaw_of_address
 from replicas.daemon.settings.address import Address
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Replicated
@@ -52,7 +52,7 @@ class _Framed(_Checked):
     """What replicas say to each other fits a frame as well."""
 
     def append(self, flight: tuple[int, int, Any]) -> None:
-        from replicas.replica.messages import codec as peers
+        from replicas.replica.peer_messages import codec as peers
 
         assert len(peers.encode(flight[2])) <= limits.FRAME_BYTES_MAX, type(flight[2]).__name__
         super().append(flight)
@@ -160,7 +160,10 @@ class _Absurd(_Crowd):
                 return wire.Open(luck.randbytes(16), luck.choice((10_000, 10_000, integer(luck))), "n", "l")
             word = luck.choice((b"", luck.randbytes(16), b"x" * length(luck)))
             return wire.Open(word, integer(luck), luck.choice(("n", text(luck))), luck.choice(("l", text(luck))))
-        lane, number = luck.choice((luck.randrange(4), integer(luck))), luck.choice((luck.randrange(99), integer(luck)))
+        call_slot, number = (
+            luck.choice((luck.randrange(4), integer(luck))),
+            luck.choice((luck.randrange(99), integer(luck))),
+        )
         handle = luck.choice(list(known.handles)) if known.handles and luck.random() < 0.95 else integer(luck)
         match luck.choices(("Attach", "Call", "Withdraw", "any"), (6, 10 * bool(known.handles), 1, 1))[0]:
             case "Attach":
@@ -179,9 +182,9 @@ class _Absurd(_Crowd):
                 given = arguments_of_operation(luck, target, operation)
                 if operation in {"wait", "notify"} and given and luck.random() < 0.8:
                     given = (luck.choice([*known.handles, 0]), *given[1:])  # the lock's
-                return wire.Call(known.id, lane, number, handle, operation, given, luck.random() < 0.5)
+                return wire.Call(known.id, call_slot, number, handle, operation, given, luck.random() < 0.5)
             case "Withdraw":
-                return wire.Withdraw(known.id, lane, number, luck.random() < 0.5)
+                return wire.Withdraw(known.id, call_slot, number, luck.random() < 0.5)
         message = words.message(luck, luck.choice(FROM_CLIENT))
         return message._replace(session=known.id) if hasattr(message, "session") else message
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What is fuzzed with a state behind it: messages in any order into replicas, into a session, into a forming group.
 
-The messages are well-formed more often than not, and speak of what is nearly there: other sessions, lanes and handles,
-numbers a bit or very far ahead, objects of another kind. Targets are as in fuzz_targets.py.
+The messages are well-formed more often than not, and speak of what is nearly there: other sessions, call slots and
+handles, numbers a bit or very far ahead, objects of another kind. Targets are as in fuzz_targets.py.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from replicas.objects.registry import GONE
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Configuration, Member, encode_ballot, encode_configuration
 from replicas.replica.formation import Formation, FormationStatus, Phase
-from replicas.replica.messages import codec as peers
+from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group
 from tests.wire import fuzz_words as words
 
@@ -141,7 +141,7 @@ class _Crowd:
             nonce = luck.choice((luck.randbytes(16), luck.choice(self.nonces)))
             self.nonces.append(nonce)
             return wire.Open(nonce, words.integer(luck), luck.choice(("n", "m", "honest")), words.text(luck))
-        for field, most in (("lane", 4), ("number", 12), ("handle", 5)):
+        for field, most in (("call_slot", 4), ("number", 12), ("handle", 5)):
             if hasattr(message, field) and luck.random() < 0.9:
                 changes[field] = luck.randrange(most)
         if cls is wire.Attach and luck.random() < 0.9:
@@ -375,7 +375,7 @@ def servers(luck: random.Random) -> int:
 def touch(luck: random.Random, session: ClientSession, call: PendingCall) -> None:
     """What a caller may do with its call."""
     if call.settled:
-        if call.lane is not None and not call.finished and not call.abandoned and call.lane.call is call:
+        if call.call_slot is not None and not call.finished and not call.abandoned and call.call_slot.call is call:
             session.finish(call)
     elif not call.abandoned:
         luck.choice((session.withdraw, session.abandon))(call)
@@ -390,7 +390,7 @@ def confused(luck: random.Random, session: ClientSession, nonce: bytes) -> Any:
     if hasattr(message, "nonce") and luck.random() < 0.8:
         changes |= {"nonce": session.opening.nonce, "ttl_ms": luck.choice((10_000, 10_000, 500, words.integer(luck)))}
     if isinstance(message, wire.Reply) and luck.random() < 0.9:
-        changes |= {"lane": luck.randrange(4), "number": luck.randrange(1, 6), "status": luck.randrange(-1, 4)}
+        changes |= {"call_slot": luck.randrange(4), "number": luck.randrange(1, 6), "status": luck.randrange(-1, 4)}
     if isinstance(message, wire.Alive) and luck.random() < 0.8:
         changes["beat"] = luck.randrange(1, 20)
     return message._replace(**changes)
@@ -406,8 +406,8 @@ def serve(session: ClientSession, now: float, nonce: bytes) -> None:
         session.step(wire.Opened(session.opening.nonce, 7, 10_000), now)
     for _ in range(3):
         for call in session.pending:
-            if call.lane is not None:
-                session.step(wire.Reply(call.lane.index, call.number, 0, True), now)
+            if call.call_slot is not None:
+                session.step(wire.Reply(call.call_slot.index, call.number, 0, True), now)
 
 
 # --- a group that is being formed ---------------------------------------------------------------------------------

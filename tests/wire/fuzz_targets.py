@@ -15,20 +15,20 @@ from typing import Any, Final
 import msgpack
 
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
-from dthreading.wire import codec, limits, messages, places, values
+from dthreading.wire import codec, limits, messages, module_names, values
 from dthreading.wire.auth import ANOTHERS, UNIX, Acceptor, Binding, Connector
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.keys import Key, Keys
-from replicas.daemon.sockets.linking import Introduction, introductions
-from replicas.machine import commands
+from replicas.daemon.sockets.peer_link import Introduction, introductions
+from replicas.machine import log_commands
 from replicas.paxos.values import decode_ballot, decode_configuration, encode_configuration
-from replicas.replica import messages as peers
+from replicas.replica import peer_messages as peers
 from tests.wire import fuzz_words as words
 from tests.wire import plain
 
 CODECS: Final[dict[str, tuple[Any, dict[int, Any]]]] = {
     "client": (codec._codec, dict(codec.TAGS)),
-    "command": (commands.codec, dict(commands.codec._checks.table)),
+    "command": (log_commands.codec, dict(log_commands.codec._checks.table)),
     "peer": (peers.codec, dict(peers.codec._checks.table)),
     "introduction": (introductions, {100: Introduction}),
 }
@@ -231,9 +231,9 @@ def modules(luck: random.Random) -> int:
         for key in ("__name__", "__spec__", "__file__")
         if luck.random() < 0.8
     }
-    name = places.module_name(named)
+    name = module_names.module_name(named)
     assert name is None or isinstance(name, str)
-    places.find_module(words.text(luck))
+    module_names.find_module(words.text(luck))
     return 1
 
 
@@ -242,7 +242,7 @@ def entries(luck: random.Random) -> int:
     has looked at may come to them; so nothing but what that border catches may escape.
     """
     from replicas.paxos.values import Configuration
-    from replicas.replica.soundness import _entry
+    from replicas.replica.peer_checks import _entry
 
     configuration = words.message(luck, Configuration)
     members = tuple(member._replace(id=abs(member.id) % 2**64) for member in configuration.members)

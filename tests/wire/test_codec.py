@@ -28,9 +28,9 @@ _id = st.integers(min_value=0, max_value=2**63)
 
 
 @given(_id, _id, _id, _id, st.text(max_size=30), st.lists(_plain, max_size=5).map(tuple), st.booleans())
-def test_a_call_comes_back_as_it_was(session, lane, number, handle, operation, arguments, tell) -> None:
+def test_a_call_comes_back_as_it_was(session, call_slot, number, handle, operation, arguments, tell) -> None:
     """Exact types too: a tuple stays a tuple and an int of any size an int."""
-    call = messages.Call(session, lane, number, handle, operation, arguments, tell)
+    call = messages.Call(session, call_slot, number, handle, operation, arguments, tell)
     back = codec.decode(codec.encode(call))
     assert back == call
     assert type(back) is messages.Call

@@ -40,7 +40,9 @@ def test_a_call_is_answered_though_its_server_was_confused(word: Any, tmp_path: 
     def confuse(call: wire.Call) -> bool:
         if said:
             return False
-        said.append(word._replace(lane=call.lane, number=call.number) if isinstance(word, wire.Reply) else word)
+        said.append(
+            word._replace(call_slot=call.call_slot, number=call.number) if isinstance(word, wire.Reply) else word
+        )
         for peer in fake._peers.values():
             peer.say(said[0])
         # What is a word about nothing is followed by the answer; any other ends the connection.

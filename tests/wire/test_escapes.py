@@ -17,14 +17,14 @@ from dthreading.session import ACQUIRE, ClientSession, PendingCall, State, Targe
 from dthreading.wire import codec, limits, values
 from dthreading.wire import messages as wire
 from replicas.daemon.sockets import clients
-from replicas.daemon.sockets.linking import Introduction, introductions
+from replicas.daemon.sockets.peer_link import Introduction, introductions
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot, Configuration, Entry, Member, encode_ballot, encode_configuration
+from replicas.replica.client_table import ClientTable
 from replicas.replica.formation import Formation, FormationStatus, Phase
 from replicas.replica.forwarding import Forwarding
-from replicas.replica.hosting import Hosting
-from replicas.replica.messages import Forward, SnapshotPart, SnapshotRequest
-from replicas.replica.messages import codec as peers
+from replicas.replica.peer_messages import Forward, SnapshotPart, SnapshotRequest
+from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group
 
 LARGEST = 2**63 - 1
@@ -132,7 +132,7 @@ def test_a_session_is_nobody_else_s_even_in_one_breath_with_a_guess() -> None:
 
 def test_what_a_follower_passes_on_is_what_a_leader_takes() -> None:
     """More small commands at once than an array may have: the leader cut the link, and again after each new one."""
-    hosting = Hosting()
+    hosting = ClientTable()
     forwarding = Forwarding(hosting, 0, 0)
     bodies = [codec.encode(wire.Detach(5, handle)) for handle in range(limits.ELEMENTS_MAX + 5)]
     for body in bodies:
@@ -218,7 +218,7 @@ def test_a_well_formed_word_of_a_replica_comes_through(message: Any) -> None:
 
 
 def opened(arguments: tuple[Any, ...] = ()) -> tuple[ClientSession, PendingCall, deque[bytes]]:
-    """A session with one call on its way, numbered 1 on lane 0."""
+    """A session with one call on its way, numbered 1 on call slot 0."""
     session = ClientSession(namespace="n", label="", ttl_ms=10_000)
     outbox: deque[bytes] = deque()
     session.connected(outbox, b"n" * 16, 0.0)

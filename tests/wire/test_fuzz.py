@@ -22,7 +22,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import codec
 from dthreading.wire.messages import Status
 from replicas.daemon.settings.address import BadOptions
-from replicas.replica import messages as peers
+from replicas.replica import peer_messages as peers
 from tests.wire import fuzz, fuzz_absurd, fuzz_states, fuzz_targets
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -159,13 +159,13 @@ def test_a_replica_that_differs_is_noticed(monkeypatch: pytest.MonkeyPatch) -> N
 def test_an_absurd_word_that_is_let_in_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of these has ended a replica: more digits than Python reads, no address in the log, an error of 20 MB."""
     with monkeypatch.context() as planted:
-        planted.setattr("replicas.replica.requests.DIGITS_MAX", 10**9)
+        planted.setattr("replicas.replica.member_requests.DIGITS_MAX", 10**9)
         assert isinstance(found("absurd"), ValueError)
     with monkeypatch.context() as planted:
         planted.setattr(fuzz_absurd, "flaw_of_address", lambda query: "")
         assert isinstance(found("absurd"), BadOptions)
     with monkeypatch.context() as planted:
-        planted.setattr("replicas.machine.refusals._longest", lambda *words: 0)
+        planted.setattr("replicas.machine.prechecks._longest", lambda *words: 0)
         assert isinstance(found("absurd"), AssertionError)
 
 

@@ -118,8 +118,8 @@ def test_a_million_tiny_values_are_refused_before_they_are_made(
 
 
 def test_a_frame_as_full_as_allowed_comes_through() -> None:
-    """As many answers as a session has lanes, in one Acknowledge."""
-    most = messages.Acknowledge(2**63, tuple((lane, 2**63) for lane in range(limits.LANES_PER_SESSION_MAX)))
+    """As many answers as a session has call slots, in one Acknowledge."""
+    most = messages.Acknowledge(2**63, tuple((call_slot, 2**63) for call_slot in range(limits.LANES_PER_SESSION_MAX)))
     assert codec.decode(codec.encode(most)) == most
 
 

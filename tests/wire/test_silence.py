@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire import silence
+from dthreading.wire import dead_peers
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell")
 
@@ -20,7 +20,7 @@ class Known:
     def __init__(self, **fields: int) -> None:
         names = ("retransmits", "probes", "received_ms", "acknowledged_ms", "round_trip_us")
         assert not fields.keys() - set(names)
-        self.info = silence._INFO.pack(*(fields.get(name, 0) for name in names))
+        self.info = dead_peers._INFO.pack(*(fields.get(name, 0) for name in names))
 
     def getsockopt(self, *_: Any) -> bytes:
         return self.info
@@ -40,24 +40,24 @@ class Known:
 )
 def test_who_is_silent(what: dict[str, int], silent: bool) -> None:
     """Nobody is taken for dead who is only far away, stopped, or idle."""
-    assert silence.is_silent(Known(**what)) is silent  # type: ignore[arg-type]
+    assert dead_peers.is_silent(Known(**what)) is silent  # type: ignore[arg-type]
 
 
 def test_the_numbers_are_the_kernels() -> None:
     """A number from another field of that structure would be a time of day, or nothing."""
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as tcp:
-        retransmits, probes, received_ms, acknowledged_ms, round_trip_us = silence._INFO.unpack(
-            tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, silence._INFO.size)
+        retransmits, probes, received_ms, acknowledged_ms, round_trip_us = dead_peers._INFO.unpack(
+            tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, dead_peers._INFO.size)
         )
         assert (retransmits, probes) == (0, 0)
         assert max(received_ms, acknowledged_ms) < 60_000
         assert 0 < round_trip_us < 10_000_000
-        assert not silence.is_silent(tcp)
+        assert not dead_peers.is_silent(tcp)
 
 
 def test_what_stays_on_this_machine_is_not_watched() -> None:
     one, other = socket.socketpair()
     with one, other, socket.create_server(("127.0.0.1", 0)) as server:
-        assert not silence.watch(one)
+        assert not dead_peers.watch(one)
         with socket.create_connection(server.getsockname()) as tcp:
-            assert not silence.watch(tcp)
+            assert not dead_peers.watch(tcp)

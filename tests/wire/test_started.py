@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from dthreading.wire.started import Started, find_started
+from dthreading.wire.main_module import Started, find_started
 
 
 @pytest.fixture

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas as processes of this machine: `group` harms them, `replicas` starts each, `keeping` ends what is left."""
+"""Real replicas as processes of this machine, which a test starts and harms."""
 
 from dthreading.testing.groups.group import Group, ask_each, until
 from dthreading.testing.groups.replicas import Replica

@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from dthreading import config
-from dthreading.connection import asking
+from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 from dthreading.testing import NotHere
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.groups.replicas import READY_S, Loopback, Replica, Site, Terms, surroundings
 from dthreading.testing.slow_disk import set_delay
 from dthreading.wire.keys import make_keys
@@ -47,7 +47,7 @@ def ask_each(
 
     def ask(server: str) -> Any:
         try:
-            return asking.ask_server(settings, server, question, about, timeout_s)
+            return admin_client.ask_server(settings, server, question, about, timeout_s)
         except (OSError, DThreadingError):
             return None
 
@@ -91,9 +91,9 @@ class Group:
         options: Sequence[str] = (),
         directory: Path | None = None,
         secret: bool = True,
-        keeper: Keeper | None = None,
+        keeper: Reaper | None = None,
     ) -> None:
-        self.keeper = keeper or Keeper()
+        self.keeper = keeper or Reaper()
         directory = self.keeper.folder if directory is None else directory
         self.terms = Terms(
             keeper=self.keeper,

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
-from dthreading.testing.groups.keeping import Keeper
-from dthreading.wire.folders import is_installed
+from dthreading.testing.groups.reaper import Reaper
+from dthreading.wire.project_root import is_installed
 
 __all__ = ["READY_S", "Loopback", "Replica", "Site", "Terms", "surroundings"]
 
@@ -55,7 +55,7 @@ class Site:
         """What runs a program there, if it can be said in a line."""
         return list(words)
 
-    def start(self, keeper: Keeper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
+    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Run it. The options are those of `subprocess.Popen`."""
         return keeper.start(self.command(*words), **options)
 
@@ -101,7 +101,7 @@ def _bound(port: int) -> socket.socket:
 class Terms:
     """What is the same for all replicas of a group."""
 
-    keeper: Keeper
+    keeper: Reaper
     directory: Path
     """Where data, logs and the secret are."""
     environment: dict[str, str]

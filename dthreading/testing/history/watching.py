@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading.connection import runtime
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.objects.shared import Shared
-from dthreading.primitives.home import AtHome
+from dthreading.objects.class_proxy import Shared
+from dthreading.primitives.local import Local
 from dthreading.primitives.proxy import Proxy
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
@@ -19,7 +19,7 @@ from dthreading.testing.history.models.replicated import name_of
 if TYPE_CHECKING:
     from types import TracebackType
 
-    from dthreading.objects.shared import Method
+    from dthreading.objects.class_proxy import Method
     from dthreading.primitives.holds import Hold
     from dthreading.testing.history.recorded import Call
     from dthreading.testing.history.recording import Recording
@@ -173,7 +173,7 @@ class Watched:
 
     def _is_logged(self, session: int) -> bool:
         proxy = self.watched
-        looked = isinstance(proxy, AtHome) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any look
+        looked = isinstance(proxy, Local) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any look
         return looked and runtime.client().session == session
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
@@ -258,7 +258,7 @@ class Here:
         self._session = 0
         """The present one; 0: there is none, or it is lost."""
         self._latest = 0
-        self._changing = threading.RLock()  # a finalizer may make a call in the middle of it
+        self._reconfiguration = threading.RLock()  # a finalizer may make a call in the middle of it
         self._labels: dict[int, str] = {}
         """By the group's number of a session, what the history calls it."""
 
@@ -320,7 +320,7 @@ class Here:
             self.history.forget(call)
         else:
             self._see()
-            with self._changing:  # another thread may be about to notice that the session is lost
+            with self._reconfiguration:  # another thread may be about to notice that the session is lost
                 if type(error).__name__ in IN_VAIN and self._is_without_verdict(call):
                     self._ends_without_verdict(call, now)
                 else:
@@ -358,7 +358,7 @@ class Here:
         present = runtime.client().session if self._has_ours() else 0
         if present <= self._latest:
             return
-        with self._changing:
+        with self._reconfiguration:
             if present > self._latest:  # else another thread was faster
                 self._lost()
                 self._labels[present] = self.history.session_of(self.history.process)
@@ -366,7 +366,7 @@ class Here:
 
     def _lost(self) -> None:
         """The session is lost. When, nobody here can say: at any moment since it was last heard of."""
-        with self._changing:
+        with self._reconfiguration:
             if self._session:
                 self._session = 0
                 self.history.session_lost_since()

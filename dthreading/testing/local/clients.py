@@ -8,11 +8,11 @@ import threading
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dthreading import config
-from dthreading.connection.unused import Unused
+from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.session import Answer, Manner, OnLost, Question, Target, loss
+from dthreading.session import Answer, CallPolicy, OnLost, Question, Target, loss
+from dthreading.testing.local.current_client import Speaker, Speaking
 from dthreading.testing.local.session import Call, Session
-from dthreading.testing.local.speaking import Speaker, Speaking
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode, pack, unpack
 
@@ -59,7 +59,7 @@ class LocalClient(Speaker):
         self._nonces = 0
         self._present = Session(0)
         self._sessions: set[int] = set()
-        self._unused = Unused()
+        self._unused = UnusedObjects()
 
     @property
     def session(self) -> int:
@@ -71,7 +71,7 @@ class LocalClient(Speaker):
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        manner: Manner,
+        policy: CallPolicy,
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
@@ -80,25 +80,25 @@ class LocalClient(Speaker):
     ) -> Answer:
         """As `runtime.Client.call`."""
         if self._group.is_here():
-            return self._say(target, operation, arguments, manner)
-        until = None if timeout is None or not manner.parks else self._group.clock.now() + timeout
+            return self._say(target, operation, arguments, policy)
+        until = None if timeout is None or not policy.parks else self._group.clock.now() + timeout
         while True:
             if within and within != self.session:
-                raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
-            call = self._send(self._living_session(), target, operation, arguments, others, manner, kept)
-            if (answer := self._wait(call, manner, until, kept)) is not None:
+                raise loss(policy.on_lost.before, f"{operation} of {target}", "the group has ended it")
+            call = self._send(self._living_session(), target, operation, arguments, others, policy, kept)
+            if (answer := self._wait(call, policy, until, kept)) is not None:
                 target.known = True
-                if manner.uses_up:
-                    self._group.submit(encode(wire.Acknowledge(answer.session, ((call.lane, call.number),))))
+                if policy.uses_up:
+                    self._group.submit(encode(wire.Acknowledge(answer.session, ((call.call_slot, call.number),))))
                 return answer
 
     def tell(self, *_: Any) -> bool:
         """As `runtime.Client.tell`, which may decline."""
         return False
 
-    def begin(self, target: Target, operation: str, arguments: Any, manner: Manner, others: Any = ()) -> Call:
+    def begin(self, target: Target, operation: str, arguments: Any, policy: CallPolicy, others: Any = ()) -> Call:
         """As `runtime.Client.begin`."""
-        return self._send(self._living_session(), target, operation, arguments, others, manner)
+        return self._send(self._living_session(), target, operation, arguments, others, policy)
 
     def is_parked(self, call: Call) -> bool:
         """As `runtime.Client.is_parked`."""
@@ -107,9 +107,9 @@ class LocalClient(Speaker):
 
     def end(self, call: Call, timeout: float | None = None, kept: Any = None) -> Answer:
         """As `runtime.Client.end`."""
-        assert call.manner is not None
+        assert call.policy is not None
         until = None if timeout is None else self._group.clock.now() + timeout
-        answer = self._wait(call, call.manner, until, kept)
+        answer = self._wait(call, call.policy, until, kept)
         if answer is None:
             raise GroupUnreachable("the session of a call that was begun has ended")
         if kept is not None:
@@ -122,26 +122,26 @@ class LocalClient(Speaker):
             self._withdraw(call, undo=True)
             call.session.finish(call)
 
-    def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], manner: Manner) -> None:
+    def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], policy: CallPolicy) -> None:
         """As `runtime.Client.call_each`."""
         for arguments in each:
-            self.call(target, operation, arguments, manner)
+            self.call(target, operation, arguments, policy)
 
     def launch(self, question: Question, wake: Any, _former: object = None) -> Call:
         """As `runtime.Client.launch`."""
-        target, operation, arguments, manner, others, within = question
+        target, operation, arguments, policy, others, within = question
         if within and within != self.session:
-            raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
-        call = self._send(self._living_session(), target, operation, arguments, others, manner, wake=wake)
+            raise loss(policy.on_lost.before, f"{operation} of {target}", "the group has ended it")
+        call = self._send(self._living_session(), target, operation, arguments, others, policy, wake=wake)
         target.known = True
         return call
 
     def collect(self, call: Call) -> Answer | None:
         """As `runtime.Client.collect`."""
-        assert call.manner is not None
-        answer = self._end(call, call.manner)
-        if answer is not None and call.manner.uses_up:
-            self._group.submit(encode(wire.Acknowledge(answer.session, ((call.lane, call.number),))))
+        assert call.policy is not None
+        answer = self._end(call, call.policy)
+        if answer is not None and call.policy.uses_up:
+            self._group.submit(encode(wire.Acknowledge(answer.session, ((call.call_slot, call.number),))))
         return answer
 
     def withdraw(self, call: Call) -> None:
@@ -164,9 +164,9 @@ class LocalClient(Speaker):
         """Whether what is on record of that session is this client's: all of them share the records of the process."""
         return session in self._sessions
 
-    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """As `runtime.Client.detach`."""
-        self._unused.append((target, leash))
+        self._unused.append((target, pin))
         self._let_go()
 
     def _let_go(self) -> None:
@@ -194,7 +194,7 @@ class LocalClient(Speaker):
     def hear(self, message: object) -> None:
         """A reply has come."""
         if isinstance(message, wire.Reply):
-            call = self._present.calls.get((message.lane, message.number))
+            call = self._present.calls.get((message.call_slot, message.number))
             if call is not None and call.reply is None and message.status != wire.Status.PARKED:
                 call.hear(message)  # the first one: an answer is repeated to whoever withdraws too late
                 if call.unwaited:
@@ -217,15 +217,15 @@ class LocalClient(Speaker):
                     self._present = Session(opened)
         return present
 
-    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: Manner) -> Answer:
+    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
         """In the thread that applies, nobody could wait for a reply: it would come after the wait."""
         present = self._present
-        if not manner.silent or not present.id:
+        if not policy.silent or not present.id:
             raise GroupUnreachable(
                 f"{operation} of {target}: it was asked by a finalizer that the collector ran in the thread of the"
                 " local group, where nothing can be waited for"
             )
-        self._send(present, target, operation, arguments, (), manner, unwaited=True)
+        self._send(present, target, operation, arguments, (), policy, unwaited=True)
         return Answer(None, present.id)
 
     def _send(
@@ -235,7 +235,7 @@ class LocalClient(Speaker):
         operation: str,
         arguments: tuple[Any, ...],
         others: tuple[Target, ...],
-        manner: Manner,
+        policy: CallPolicy,
         kept: Callable[[Answer], object] | None = None,
         *,
         unwaited: bool = False,
@@ -251,17 +251,17 @@ class LocalClient(Speaker):
         handle = session.handles[target]
         values = tuple([session.handles[value] if type(value) is Target else value for value in arguments])
         call = session.begin()
-        call.unwaited, call.manner = unwaited, manner
+        call.unwaited, call.policy = unwaited, policy
         if wake is not None:
             call.wake = wake
             if call.over:  # with its session, just now
                 wake.release()
-        said = wire.Call(session.id, call.lane, call.number, handle, operation, unpack(pack(values)), True)
+        said = wire.Call(session.id, call.call_slot, call.number, handle, operation, unpack(pack(values)), True)
         try:
             self._group.submit(encode(said))
             return call
         except BaseException:
-            self._interrupted(call, manner, kept)
+            self._interrupted(call, policy, kept)
             raise
 
     def _attach(self, session: Session, target: Target) -> None:
@@ -274,10 +274,10 @@ class LocalClient(Speaker):
         session.handles[target] = handle  # only now: a call of a finalizer in between must not come before it
 
     def _withdraw(self, call: Call, *, undo: bool) -> None:
-        self._group.submit(encode(wire.Withdraw(call.session.id, call.lane, call.number, undo)))
+        self._group.submit(encode(wire.Withdraw(call.session.id, call.call_slot, call.number, undo)))
 
     def _wait(
-        self, call: Call, manner: Manner, until: float | None, kept: Callable[[Answer], object] | None
+        self, call: Call, policy: CallPolicy, until: float | None, kept: Callable[[Answer], object] | None
     ) -> Answer | None:
         """The answer, which is a verdict if none has come by then; None where the call is to be made again."""
         try:
@@ -286,25 +286,25 @@ class LocalClient(Speaker):
                 self._withdraw(call, undo=False)
                 call.settle()
         except BaseException:
-            self._interrupted(call, manner, kept)
+            self._interrupted(call, policy, kept)
             raise
-        return self._end(call, manner)
+        return self._end(call, policy)
 
-    def _interrupted(self, call: Call, manner: Manner, kept: Callable[[Answer], object] | None) -> None:
-        self._withdraw(call, undo=not manner.interrupt_keeps)
-        if not manner.interrupt_keeps:
+    def _interrupted(self, call: Call, policy: CallPolicy, kept: Callable[[Answer], object] | None) -> None:
+        self._withdraw(call, undo=not policy.interrupt_keeps)
+        if not policy.interrupt_keeps:
             call.session.finish(call)
             return
         call.settle()
         with contextlib.suppress(Exception):
-            if (answer := self._end(call, manner)) is not None and kept is not None:
+            if (answer := self._end(call, policy)) is not None and kept is not None:
                 kept(answer)
 
-    def _end(self, call: Call, manner: Manner) -> Answer | None:
+    def _end(self, call: Call, policy: CallPolicy) -> Answer | None:
         """The answer; None where the call is to be made again."""
         if call.lost:
-            if manner.on_lost.during is not OnLost.RETRY:
-                raise loss(manner.on_lost.during, "a call", "the group has ended it")
+            if policy.on_lost.during is not OnLost.RETRY:
+                raise loss(policy.on_lost.during, "a call", "the group has ended it")
             if self._group.stopping:
                 raise GroupUnreachable("the local group was stopped")
             return None

@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Any
 
 from dthreading import config
 from dthreading.connection import runtime
-from dthreading.primitives import records
+from dthreading.primitives import process_records
+from dthreading.testing.local.class_host import Hosting
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
-from dthreading.testing.local.hosting import Hosting
-from dthreading.testing.local.speaking import Speaking
+from dthreading.testing.local.current_client import Speaking
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 
@@ -41,7 +41,7 @@ class LocalGroup:
 
     def __init__(self) -> None:
         from replicas.machine.core import Machine  # noqa: PLC0415 - a client never imports replicas by itself
-        from replicas.objects.limits import MACHINE_VERSION, Limits  # noqa: PLC0415
+        from replicas.objects.machine_limits import MACHINE_VERSION, Limits  # noqa: PLC0415
         from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot  # noqa: PLC0415
 
         # The newest of everything: a group of replicas agrees on that when all of them know it.
@@ -73,10 +73,10 @@ class LocalGroup:
 
     def lose(self, client: LocalClient) -> None:
         """The group has not heard of `client` for a whole lease: its session ends, and what it held passes on."""
-        from replicas.machine import commands  # noqa: PLC0415
+        from replicas.machine import log_commands  # noqa: PLC0415
 
         epoch = self.machine.sessions[client.session].epoch
-        self.submit(commands.codec.encode(commands.Expire(client.session, epoch, *self._ballot)), wait=True)
+        self.submit(log_commands.codec.encode(log_commands.Expire(client.session, epoch, *self._ballot)), wait=True)
 
     def _time_has_passed(self, seconds: float) -> None:
         for client in list(self._clients.values()):
@@ -87,9 +87,9 @@ class LocalGroup:
 
     def define(self, namespace: str, version: int, program: bytes, replaces: bool) -> None:
         """The group knows this class from now on."""
-        from replicas.machine import commands  # noqa: PLC0415
+        from replicas.machine import log_commands  # noqa: PLC0415
 
-        self.submit(commands.codec.encode(commands.Define(namespace, version, program, replaces)), wait=True)
+        self.submit(log_commands.codec.encode(log_commands.Define(namespace, version, program, replaces)), wait=True)
 
     def tell_time(self) -> None:
         """Returns when objects of replicated classes have done what is due by now."""
@@ -162,7 +162,7 @@ def group() -> Iterator[LocalGroup]:
     clients: dict[str, Any] = runtime._clients  # noqa: SLF001
     own = runtime._CLIENT  # noqa: SLF001
     former = clients.get(own)
-    records.stop_keeping()
+    process_records.stop_keeping()
     local = LocalGroup()
     clients[own] = local.speaking
     try:
@@ -170,7 +170,7 @@ def group() -> Iterator[LocalGroup]:
         gc.collect()  # finalizers that use what lives here must do so while it does
     finally:
         clients.pop(own, None)
-        records.forget_all()
+        process_records.forget_all()
         if former is None:
             config.unbind()
         else:

@@ -7,7 +7,7 @@ import _thread
 import contextlib
 import itertools
 
-from dthreading.session import Manner, Target
+from dthreading.session import CallPolicy, Target
 from dthreading.wire import messages as wire
 
 __all__ = ["Call", "Session"]
@@ -18,9 +18,9 @@ class Call:
 
     sent = True
 
-    def __init__(self, session: Session, lane: int, number: int) -> None:
+    def __init__(self, session: Session, call_slot: int, number: int) -> None:
         self.session = session
-        self.lane = lane
+        self.call_slot = call_slot
         self.number = number
         self.wake = _thread.allocate_lock()
         self.wake.acquire()
@@ -28,7 +28,7 @@ class Call:
         self.lost = False
         self.unwaited = False
         """Nobody waits for the reply: see `LocalClient._say`."""
-        self.manner: Manner | None = None
+        self.policy: CallPolicy | None = None
         """Of one that is ended elsewhere than it was begun."""
 
     @property
@@ -67,30 +67,30 @@ class Session:
         self.handles: dict[Target, int] = {}
         self.handle_numbers = itertools.count(1)
         self.calls: dict[tuple[int, int], Call] = {}
-        self.free_lanes: list[int] = []
-        self.lane_numbers = itertools.count()
+        self.free_call_slots: list[int] = []
+        self.call_slot_numbers = itertools.count()
         self.numbers: dict[int, int] = {}
 
     def begin(self) -> Call:
-        """A call on a lane of its own. One that comes with the session's end is lost."""
+        """A call on a call slot of its own. One that comes with the session's end is lost."""
         try:
-            lane = self.free_lanes.pop()
+            call_slot = self.free_call_slots.pop()
         except IndexError:
-            lane = next(self.lane_numbers)
-        number = self.numbers[lane] = self.numbers.get(lane, 0) + 1
-        call = self.calls[lane, number] = Call(self, lane, number)
+            call_slot = next(self.call_slot_numbers)
+        number = self.numbers[call_slot] = self.numbers.get(call_slot, 0) + 1
+        call = self.calls[call_slot, number] = Call(self, call_slot, number)
         if self.over:
             call.lose()
         return call
 
     def is_under_way(self, call: Call) -> bool:
         """Whether it is not finished."""
-        return (call.lane, call.number) in self.calls
+        return (call.call_slot, call.number) in self.calls
 
     def finish(self, call: Call) -> None:
         """It is answered, or withdrawn."""
-        if self.calls.pop((call.lane, call.number), None) is not None:
-            self.free_lanes.append(call.lane)
+        if self.calls.pop((call.call_slot, call.number), None) is not None:
+            self.free_call_slots.append(call.call_slot)
 
     def end(self) -> None:
         """Whatever waits is lost."""

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Several machines on one host. `machines` has those that a test commands: each `machine` runs `programs`, which
-`strikes` harm. `hosts` is their network, and `group` puts a replica on each of some hosts.
-"""
+"""Machines in network namespaces or behind ssh, and the programs that a test runs on them."""
 
 from dthreading.testing.machines.group import MachineGroup
 from dthreading.testing.machines.hosts import Host, Network

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from dthreading.testing import NotHere
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 
 __all__ = ["Host", "Network"]
 
@@ -136,7 +136,7 @@ class Network:
         self.user: dict[str, str] = {}
         """The namespace in which a user who is not root has all rights."""
         self._telling = threading.Lock()
-        self.keeper = Keeper()
+        self.keeper = Reaper()
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         self._switch = self.keeper.start([sys.executable, "-I", str(SWITCH)], **pipes)
         if os.geteuid() != 0:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from dthreading.testing import NotHere
-from dthreading.testing.machines import calling
+from dthreading.testing.machines import remote_call
 from dthreading.testing.machines.clock import Clock
 from dthreading.testing.machines.hosts import Host
 from dthreading.testing.machines.programs import Program, Scene
@@ -101,10 +101,10 @@ class Machine:
     def call(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
         """Calls a function in a new process here; returns what it returns, and raises what it raises."""
         file = self._call_file()
-        words = calling.prepare(file, function, arguments, named)
+        words = remote_call.prepare(file, function, arguments, named)
         program = self._start(self.commands, words, _as_call(function), None)
         program.wait()
-        value, error = calling.outcome(file)
+        value, error = remote_call.outcome(file)
         if error is not None:
             error.add_note(f"on {self.name}:\n{program.stderr.rstrip()}")
             raise error
@@ -163,7 +163,7 @@ class Machine:
         if not command:
             raise TypeError("which program? Give its words, or a function")
         if callable(command[0]):
-            return calling.prepare(self._call_file(), command[0], command[1:], {}), _as_call(command[0])
+            return remote_call.prepare(self._call_file(), command[0], command[1:], {}), _as_call(command[0])
         words = [str(word) for word in command]
         told = shlex.join(words).replace("\n", " ")
         if words[0] == "python":

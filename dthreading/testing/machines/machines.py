@@ -27,12 +27,12 @@ from typing import Any, Final, Self, overload
 from dthreading import config
 from dthreading.testing import NotHere, resource
 from dthreading.testing.groups import ask_each
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.machines.clock import Clock
 from dthreading.testing.machines.hosts import Host, Network
 from dthreading.testing.machines.machine import Machine
+from dthreading.testing.machines.program_nemesis import ProgramNemesis
 from dthreading.testing.machines.programs import Program, Scene
-from dthreading.testing.machines.strikes import ProgramNemesis
 from dthreading.testing.relay import Relay
 from dthreading.testing.story import tell
 
@@ -70,7 +70,7 @@ class Machines:
         self._gateways: dict[str, Host] = {}
         self._ending = contextlib.ExitStack()
         self._network = self._connect()
-        keeper = self._network.keeper if isinstance(self._network, Network) else self._ending.enter_context(Keeper())
+        keeper = self._network.keeper if isinstance(self._network, Network) else self._ending.enter_context(Reaper())
         self._scene = Scene(keeper, TIMEOUT_S)
         self._servers = tuple(filter(None, self._group.get("DTHREADING_SERVERS", "").split(",")))
         if self._servers:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import IO, Any, Final
 
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.story import LAST_LINES, Event
 
 __all__ = ["Program", "Scene"]
@@ -34,7 +34,7 @@ DRAINED_S: Final = 10.0
 class Scene:
     """What all machines and programs of one test share."""
 
-    keeper: Keeper
+    keeper: Reaper
     timeout: float
     """Seconds, for each thing that the test waits for."""
     events: list[Event] = field(default_factory=list)

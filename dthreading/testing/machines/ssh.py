@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
-from dthreading.testing.groups.keeping import Keeper
+from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.groups.replicas import Replica, Site
 
 __all__ = ["RealHost", "SshGroup", "read_hosts"]
@@ -31,7 +31,7 @@ __all__ = ["RealHost", "SshGroup", "read_hosts"]
 PORT: Final = 17450
 """Of a replica: not the one where a group may serve that is no test's."""
 
-HELD: Final = Path(__file__).with_name("held.py")
+HELD: Final = Path(__file__).with_name("ssh_holder.py")
 KEYS: Final = frozenset({"ssh", "address", "python"})
 
 
@@ -87,7 +87,7 @@ class Reached(Site):
         """See `Site`."""
         return f"{self._host.address}:{PORT}"
 
-    def start(self, keeper: Keeper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
+    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Its output comes through ssh, and signals go there as lines."""
         order = {
             "files": {str(self._secret_file): self._secret_file.read_text()} if self._secret_file.exists() else {},

@@ -25,7 +25,7 @@ from dthreading.testing.plugin.remote import Door, RemoteGroup
 from dthreading.testing.plugin.reports import SKIPPED, Tally
 from dthreading.testing.plugin.tests import Tests
 from dthreading.testing.relay import Relay
-from dthreading.wire.places import of_run
+from dthreading.wire.module_names import of_run
 from dthreading.wire.processes import find
 
 __all__ = ["begin", "configure"]

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dthreading.kinds import Family, kinds_of
 from dthreading.primitives.proxy import Proxy
-from dthreading.session import Manner
+from dthreading.session import CallPolicy
 from dthreading.session.calls import READ
 
 __all__ = ["Imports"]
@@ -28,22 +28,22 @@ class Imports:
     def __init__(self) -> None:
         self.can_repeat = True
         """Else what they have left exists once only."""
-        self._calls: list[tuple[Proxy, str, tuple[Any, ...], Manner]] = []
+        self._calls: list[tuple[Proxy, str, tuple[Any, ...], CallPolicy]] = []
 
-    def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], manner: Manner) -> None:
+    def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
         """That call was answered."""
-        if proxy is None or manner is READ or proxy._proxy_kind in OWNED:
+        if proxy is None or policy is READ or proxy._proxy_kind in OWNED:
             return
         kind = proxy._proxy_kind
         if kind == "Event" and operation == "wait":
             return
-        takes = kind == "Barrier" or (kind.endswith("Queue") and manner.hands_out)
+        takes = kind == "Barrier" or (kind.endswith("Queue") and policy.hands_out)
         if takes or len(self._calls) == CALLS_MAX or threading.current_thread() is not threading.main_thread():
             self.can_repeat = False
         elif kind.endswith("Semaphore") and operation == "release":
-            self._calls.append((proxy, operation, arguments[:1], manner))  # without the session that took them
+            self._calls.append((proxy, operation, arguments[:1], policy))  # without the session that took them
         else:
-            self._calls.append((proxy, operation, arguments, manner))
+            self._calls.append((proxy, operation, arguments, policy))
 
     def repeat(self) -> None:
         """Where the proxies point now."""

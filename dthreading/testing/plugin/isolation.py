@@ -25,17 +25,17 @@ from dthreading.connection import runtime
 from dthreading.connection.client import Client
 from dthreading.errors import DThreadingError
 from dthreading.kinds import Family, kinds_of
-from dthreading.primitives import records
+from dthreading.primitives import process_records
 from dthreading.primitives.holds import Holds
+from dthreading.primitives.permits_and_tasks import Taken
 from dthreading.primitives.proxy import Proxy, private
 from dthreading.primitives.read_write_lock import Levels
 from dthreading.primitives.signals import Event
-from dthreading.primitives.taking import Taken
 from dthreading.session import Target
 from dthreading.session.calls import CHANGE, RELEASE
 from dthreading.testing.groups import ask_each
 from dthreading.testing.plugin.imports import Imports
-from dthreading.testing.plugin.waiting import Waits
+from dthreading.testing.plugin.wait_timeouts import Waits
 from dthreading.wire.processes import find
 
 __all__ = ["Isolation"]
@@ -149,7 +149,7 @@ class Isolation:
         """Give back all that this process has in a group, and forget the group."""
         self._end_session()
         config.unbind()
-        for reference in [*self._used.values(), *private.values()]:  # a lock that came from home has another's place
+        for reference in [*self._used.values(), *private.values()]:  # a lock that was local has another's place
             proxy = reference()
             if proxy is not None and getattr(proxy, "_proxy_settled", False) and proxy._proxy_target.create:
                 named = proxy._proxy_named
@@ -175,7 +175,7 @@ class Isolation:
         if former is not None:
             self._left_clients.add(former)
             former.close()
-        records.forget_all()
+        process_records.forget_all()
 
     def _thread_failed(self, failure: Any) -> None:
         if not issubclass(failure.exc_type, _Abandoned):
@@ -219,7 +219,7 @@ class Isolation:
     def _left(self) -> dict[tuple[int, str, str], str]:
         if not self.calls and not _has_children():
             return {}
-        records.stop_keeping()  # to the group a kept lock is held
+        process_records.stop_keeping()  # to the group a kept lock is held
         client = runtime._clients.get(runtime._CLIENT)
         session = link = None
         if client is not None:
@@ -261,29 +261,29 @@ class Isolation:
 
         @functools.wraps(call)
         def called(
-            client: Client, target: Target, operation: str, arguments: Any, manner: Any, *more: Any, **by: Any
+            client: Client, target: Target, operation: str, arguments: Any, policy: Any, *more: Any, **by: Any
         ) -> Any:
             self.calls += 1
             thing = f"{target.kind} {target.name}"
-            if manner.parks or manner.hands_out:
+            if policy.parks or policy.hands_out:
                 self._lines[thing] = _line(sys._getframe(1)), target
                 if target.kind in QUEUES and any(target.arguments[1:]):
                     self._redelivering.add(thing)
             is_main = threading.current_thread() is threading.main_thread()
             try:
-                if is_main and manner.parks:
+                if is_main and policy.parks:
                     self.waits.begin(thing, more[0] if more else by.get("timeout"))
-                answer = call(client, target, operation, arguments, manner, *more, **by)
+                answer = call(client, target, operation, arguments, policy, *more, **by)
             except DThreadingError:
                 if client in self._left_clients and not is_main:
                     raise _Abandoned from None
                 raise
             finally:
-                if is_main and manner.parks:
+                if is_main and policy.parks:
                     self.waits.present = None
             if self._importing:
                 proxy = next((one for ref in list(self._used.values()) if _is_of(one := ref(), target)), None)
-                self._imports.note(proxy, operation, arguments, manner)
+                self._imports.note(proxy, operation, arguments, policy)
             return answer
 
         Proxy._proxy_settle, Client.call = settled, called  # type: ignore[method-assign, assignment]
@@ -301,19 +301,19 @@ def _release(client: Client, target: Target) -> None:
     """All that this process holds of a lock or semaphore, whichever thread took it, and whether a proxy is left."""
     again = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
     if target.kind.endswith("Semaphore"):
-        taken = records.record_of(Taken, target)
+        taken = process_records.record_of(Taken, target)
         client.call(again, "release", (max(1, taken._counts.get(client.session, 0)),), CHANGE)
         taken.forget_all()
         return
     if target.kind == "ReadWriteLock":
-        record = records.record_of(Levels, target)
+        record = process_records.record_of(Levels, target)
         held = {level for levels in list(record.by_thread.values()) for level in levels}
         record.forget_all()
         for level in held:
             if level.session == client.session:
                 client.call(again, "release", (level.fence,), RELEASE)
         return
-    holds = records.record_of(Holds, target)
+    holds = process_records.record_of(Holds, target)
     for thread, hold in list(holds._by_thread.items()):
         holds.forget(hold)
         if hold.session == client.session and target.kind == "RLock":

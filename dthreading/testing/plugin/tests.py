@@ -23,7 +23,7 @@ from dthreading.testing.plugin import reports
 from dthreading.testing.plugin.isolation import Isolation
 from dthreading.testing.plugin.parties import Gone
 from dthreading.testing.plugin.remote import RemoteGroup
-from dthreading.testing.plugin.waiting import Wait
+from dthreading.testing.plugin.wait_timeouts import Wait
 from dthreading.wire.limits import NAME_BYTES_MAX
 
 __all__ = ["Tests"]

@@ -16,8 +16,8 @@ from psycopg.conninfo import conninfo_to_dict
 
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings.address import Address
-from replicas.database.messages import Doubt, Home
-from replicas.objects.limits import MACHINE_VERSION
+from replicas.database.requests import Doubt, Home
+from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.storage import SnapshotHeader
 
 __all__ = ["SCHEMA", "Connection", "Tables", "home_of", "reason"]
@@ -140,7 +140,7 @@ STATEMENTS: Final = {
         ) l WHERE before < {READ_BYTES}
         ORDER BY 1, place""",
 }
-"""The questions of `replicas.database.messages`: each is one statement, and so one transaction."""
+"""The questions of `replicas.database.requests`: each is one statement, and so one transaction."""
 
 
 def reason(error: Exception) -> str:

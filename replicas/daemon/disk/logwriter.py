@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterable
 
-    from replicas.replica.messages import PeerMessage
+    from replicas.replica.peer_messages import PeerMessage
 
 __all__ = ["DurableLog", "LogWriter"]
 

@@ -15,19 +15,19 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.founding import check_new, fence_floor, make_group, tell_next
-from replicas.daemon.disk.opening import ending_with_storage
-from replicas.daemon.disk.snapshotting import restored
+from replicas.daemon.disk.data_directory import ending_with_storage
+from replicas.daemon.disk.new_group import check_new, fence_floor, make_group, tell_next
+from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings.address import Address
 from replicas.machine.core import Machine
 from replicas.paxos.types import Configuration, Durable, EntryKind
 from replicas.paxos.values import decode_configuration
 from replicas.replica.admission import Admission
-from replicas.replica.marks import Mark
+from replicas.replica.corruption_mark import Mark
 from replicas.storage import SnapshotHeader, Storage, StorageLocked
 from replicas.storage.disk import LOCK_NAME, Directory
-from replicas.storage.identity import IDENTITY_NAME
+from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["answers", "check", "recover_unsafe"]
 

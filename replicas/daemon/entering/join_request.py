@@ -23,10 +23,10 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
 from dthreading.wire.worries import UNKNOWN_ID
 from replicas.daemon.exits import ExitCode
-from replicas.daemon.journal import log
+from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.securing import Outset, binding
+from replicas.daemon.sockets.tls_streams import Outset, binding
 from replicas.replica.admission import Admission
 
 if TYPE_CHECKING:

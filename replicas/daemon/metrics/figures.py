@@ -9,7 +9,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.worries import Kind
-from replicas.daemon import sight
+from replicas.daemon import status_report
 from replicas.daemon.distribution import version
 from replicas.daemon.metrics.timing import Durations
 from replicas.machine.census import Census
@@ -104,10 +104,10 @@ class Reader:
             "connections_max": {(): daemon.clients.most},
         }
         if not options.memory:
-            free = sight.disk_free(options.data_dir)
+            free = status_report.disk_free(options.data_dir)
             found["sync_seconds"] = {(): daemon.log.took}
-            found["directory_gone"] = {(): sight.is_gone(options.data_dir)}
-            found["disk_used_bytes"] = {(): sight.disk_bytes(options.data_dir)}
+            found["directory_gone"] = {(): status_report.is_gone(options.data_dir)}
+            found["disk_used_bytes"] = {(): status_report.disk_bytes(options.data_dir)}
             found["disk_free_bytes"] = {} if free is None else {(): free}
             found["snapshot_bytes"] = {(): daemon.storage.snapshot.size if daemon.storage.snapshot is not None else 0}
         if about := daemon.about_database():

@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl
 
-from replicas.daemon.journal import log
+from replicas.daemon.log_output import log
 
 if TYPE_CHECKING:
     import socket

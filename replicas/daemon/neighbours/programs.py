@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.places import run_in
+from dthreading.wire.module_names import run_in
 from dthreading.wire.processes import find, is_alive
 
 if TYPE_CHECKING:

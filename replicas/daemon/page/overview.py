@@ -19,15 +19,15 @@ from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.listing import by_urgency, chain_of, holders_of, state_of
 from dthreading.wire.rights import Rights
 from dthreading.wire.worries import Kind, worries_of
-from replicas.daemon.sockets.asking import Asking
+from replicas.daemon.sockets.member_client import MemberClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Sequence
 
     from dthreading.wire.deadlocks import ShownDeadlock
-    from replicas.daemon.entering.entrance import Entrance
+    from replicas.daemon.entering.gatekeeper import Gatekeeper
+    from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.loop import Loop
-    from replicas.daemon.watching import Watching
 
 __all__ = ["Overview", "View"]
 
@@ -75,12 +75,12 @@ class View(NamedTuple):
 class Overview:
     """See above."""
 
-    def __init__(self, daemon: Entrance, watching: Watching, loop: Loop) -> None:
+    def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
         self._daemon = daemon
-        self._watching = watching
+        self._health = watching
         self._loop = loop
         self._own = str(daemon.options.address)
-        self._asking = Asking(self._own, daemon.clients, loop)
+        self._asking = MemberClient(self._own, daemon.clients, loop)
         self._round: dict[object, asyncio.Task[Any]] = {}
         self._former: dict[object, asyncio.Task[Any]] = {}
         self._idle: asyncio.TimerHandle | None = None
@@ -126,7 +126,7 @@ class Overview:
         own = await self._ask(self._own, "status")
         if own is None or not own["cluster"]:
             raise ConnectionError("this replica is in no group yet")
-        away = {own["replica"], *self._watching.silent()}
+        away = {own["replica"], *self._health.silent()}
         others = [address for address, replica in zip(own["servers"], own["ids"], strict=True) if replica not in away]
         said = await self._latest({(address, "status"): self._ask(address, "status") for address in others})
         statuses = {self._own: own} | {address: status for (address, _), status in said.items() if status}
@@ -157,14 +157,14 @@ class Overview:
             "served_by": self._own,
             "namespaces": view.namespaces,
             "totals": {} if view.namespaces else {key: best[key] for key in ("sessions", "objects", "waiting")},
-            "members": list(_members(own, statuses, self._watching.silent())),
+            "members": list(_members(own, statuses, self._health.silent())),
             "deadlocks": deadlocks,
             "worries": _worries(statuses, now_s),
             "objects": objects,
             "is_cut": len(objects) == LISTED_MAX,
             # What a session holds may be of any namespace.
             "endangered": [one | {"holds": (), "waits": ()} if view.namespaces else one for one in endangered],
-            "events": [event for event in self._watching.timeline() if _concerns(event, may)],
+            "events": [event for event in self._health.timeline() if _concerns(event, may)],
         }
         return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the operator has chosen, and where that puts this replica."""
+"""The server's options, and the addresses that follow from them."""

@@ -17,7 +17,7 @@ from dthreading.wire.text import text_of
 from replicas import __version__
 from replicas.daemon.exits import EXIT_CODES_HELP
 from replicas.daemon.settings.address import BadOptions
-from replicas.daemon.settings.locating import DEFAULT_LISTEN
+from replicas.daemon.settings.placement import DEFAULT_LISTEN
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 
 __all__ = ["CONNECTIONS_MAX", "LEASE_S", "OPTIONS", "Kind", "Option", "parser", "read_file"]

@@ -22,11 +22,11 @@ from dthreading.wire import limits
 from dthreading.wire.identity import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import Names, names
-from replicas.daemon.settings.locating import Place, joining_anew, locate, told
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
+from replicas.daemon.settings.placement import Place, joining_anew, locate, told
 from replicas.paxos.types import Timing
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
-from replicas.storage.identity import IDENTITY_NAME
+from replicas.storage.identity_file import IDENTITY_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

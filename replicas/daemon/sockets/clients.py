@@ -15,7 +15,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import ProtocolError
-from dthreading.wire import limits, silence
+from dthreading.wire import dead_peers, limits
 from dthreading.wire.auth import Acceptor
 from dthreading.wire.codec import check_ints_of_caller, decode, encode
 from dthreading.wire.messages import (
@@ -39,15 +39,15 @@ from dthreading.wire.messages import (
 )
 from dthreading.wire.rights import Rights
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.securing import Doorstep, binding
-from replicas.daemon.whereabouts import Whereabouts
+from replicas.daemon.sockets.tls_streams import Doorstep, binding
+from replicas.daemon.stack_requests import StackRequests
 
 if TYPE_CHECKING:
     from asyncio import BufferedProtocol
 
     from dthreading.wire.grants import Grant
     from dthreading.wire.keys import Key
-    from replicas.daemon.journal import LogLimiter
+    from replicas.daemon.log_output import LogLimiter
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Clients", "ClientsHost"]
@@ -104,7 +104,7 @@ class Clients:
         self._all: dict[_Accepted, None] = {}  # in the order they came: a simulated world has to repeat itself
         self._strangers: OrderedDict[_Accepted, float] = OrderedDict()
         self._clients: dict[int, _Accepted] = {}
-        self.whereabouts = Whereabouts(self.send)
+        self.whereabouts = StackRequests(self.send)
         self.may_end = False
         """Whether anybody came with a grant that ends some day."""
 
@@ -272,7 +272,7 @@ def _instead_of(message: ToClient, size: int) -> ToClient:
         return Answer(message.number, {"error": "the answer is too large: ask for less (by name)"})
     assert isinstance(message, Reply), f"a {type(message).__name__} of {size} bytes"
     why = f"the answer takes {size} bytes, and FRAME_BYTES_MAX = {limits.FRAME_BYTES_MAX} are the most"
-    return Reply(message.lane, message.number, int(Status.ERROR), ("limit", why, ()))
+    return Reply(message.call_slot, message.number, int(Status.ERROR), ("limit", why, ()))
 
 
 class _Accepted(Connection):
@@ -301,7 +301,7 @@ class _Accepted(Connection):
     def opened(self) -> None:
         self.limit_unread(UNREAD_BYTES_MAX)
         if (raw := self.socket) is not None:
-            silence.watch(raw, PROBE_S)
+            dead_peers.watch(raw, PROBE_S)
         self._clients.came(self)
 
     def lost(self) -> None:

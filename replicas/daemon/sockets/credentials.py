@@ -17,18 +17,18 @@ from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth import Binding
 from dthreading.wire.certificates import NEEDED, make_certificate
 from dthreading.wire.keys import Keys, default_secret_path, load_keys, make_keys
-from replicas.daemon.journal import log
+from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.issued import Issued
+from replicas.daemon.sockets.ca_certificates import Issued
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterator
 
-    from dthreading.wire.channel import Channel
     from dthreading.wire.identity import Certificates, Identity
     from dthreading.wire.keys import Key
     from dthreading.wire.rights import Rights
+    from dthreading.wire.tls_channel import Channel
     from replicas.daemon.settings.options import Options
 
 __all__ = ["Credentials", "Unencrypted", "as_file", "credentials"]
@@ -122,7 +122,7 @@ class Credentials:
             Unencrypted: there can be none.
 
         """
-        from dthreading.wire.channel import Channel  # noqa: PLC0415 - `ssl` takes long, and a lone machine needs none
+        from dthreading.wire.tls_channel import Channel  # noqa: PLC0415 - `ssl` takes long, and a lone machine needs none
 
         self.prepare()
         if self._issued is not None:
@@ -176,7 +176,7 @@ def _stamp(path: Path) -> tuple[int, int, int] | None:
 
 
 def _certified(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
-    from dthreading.wire.channel import server_context  # noqa: PLC0415 - as above
+    from dthreading.wire.tls_channel import server_context  # noqa: PLC0415 - as above
 
     certificate, pem = make_certificate(key.secret, key.group)
     with as_file(pem) as path:  # `ssl` takes nothing else

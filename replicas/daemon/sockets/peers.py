@@ -15,20 +15,20 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from dthreading.errors import ProtocolError
-from dthreading.wire import silence
+from dthreading.wire import dead_peers
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Rejected
-from replicas.daemon.journal import log
+from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.linking import Dialer, Introduction, LinkHost, introductions
+from replicas.daemon.sockets.peer_link import Dialer, Introduction, LinkHost, introductions
 from replicas.paxos.messages import Accept, Accepted
-from replicas.replica.acquaintance import LATER, MET_MAX, Objection
 from replicas.replica.formation import FormationStatus
-from replicas.replica.messages import PeerMessage, codec
+from replicas.replica.known_peers import LATER, MET_MAX, Objection
+from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
-    from replicas.daemon.journal import LogLimiter
+    from replicas.daemon.log_output import LogLimiter
     from replicas.daemon.loop import Loop
     from replicas.daemon.sockets.connections import Connection, Outgoing
     from replicas.daemon.sockets.credentials import Credentials
@@ -158,7 +158,7 @@ class Peers:
         return {
             replica
             for replica, raw in sockets.items()
-            if raw is not None and raw.family != socket.AF_UNIX and silence.quiet_ms(raw) >= span_ms
+            if raw is not None and raw.family != socket.AF_UNIX and dead_peers.quiet_ms(raw) >= span_ms
         }
 
     def came(self, connection: Connection) -> None:

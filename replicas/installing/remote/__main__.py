@@ -6,9 +6,9 @@ from __future__ import annotations
 import sys
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.remote.group import Group
+from replicas.installing.remote.group_commands import Group
 from replicas.installing.remote.plan import read_plan
-from replicas.installing.remote.site import Site
+from replicas.installing.remote.remote_replica import Site
 from replicas.installing.remote.ssh import connections
 from replicas.installing.steps import StepFailed
 

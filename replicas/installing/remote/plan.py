@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from dthreading.wire.keys import default_secret_path
 from dthreading.wire.text import family_of, text_of
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.locating import DEFAULT_PORT, GROUP_SIZES, is_everywhere
 from replicas.daemon.settings.option_table import OPTIONS, Kind
 from replicas.daemon.settings.options import PATHS
+from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_everywhere
 from replicas.installing.service import parsed
 
 __all__ = ["Entry", "Plan", "read_plan"]

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Close
-from replicas.machine.commands import Expire
-from replicas.replica.arrivals import HOLD_MS
+from replicas.machine.log_commands import Expire
+from replicas.replica.acknowledgements import HOLD_MS
 from tests.sim.checkers.promptness import GRACE_US, MENDING_US
 
 if TYPE_CHECKING:
@@ -27,19 +27,19 @@ KNOWN_US: Final = 2 * HOLD_MS * 1000 + GRACE_US
 
 
 class Arrivals:
-    """The answers that were used last, by lane."""
+    """The answers that were used last, by call slot."""
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
         self._used: dict[int, dict[int, tuple[int, int, WatchedClient, int]]] = {}
-        """By session and lane: the number, when it was used, by whom, and where that was connected."""
+        """By session and call slot: the number, when it was used, by whom, and where that was connected."""
 
     def used(self, client: WatchedClient, call: PendingCall) -> None:
         """A thread goes on with an item."""
-        session, lane = call.session, call.lane
-        if session is client.session and client.session.ready and lane is not None:
+        session, call_slot = call.session, call.call_slot
+        if session is client.session and client.session.ready and call_slot is not None:
             now_us, replica = self._watch.kernel.now_us, client.line.replica
-            self._used.setdefault(session.id, {})[lane.index] = (call.number, now_us, client, replica)
+            self._used.setdefault(session.id, {})[call_slot.index] = (call.number, now_us, client, replica)
 
     def applies(self, command: Any) -> None:
         """The log's next entry, before it changes anything."""
@@ -49,14 +49,14 @@ class Arrivals:
         if session is None or (type(command) is Expire and command.epoch != session.epoch):
             return
         for index, (number, used_us, client, replica) in used.items():
-            lane = session.lanes.get(index)
-            if lane is None or lane.number != number or lane.handed_by is None:
+            call_slot = session.call_slots.get(index)
+            if call_slot is None or call_slot.number != number or call_slot.handed_by is None:
                 continue
             if self._was_well(client, replica, used_us):
                 name = (command.session, index, number)
                 raise AssertionError(
                     f"{client.name} used the answer to {name} at {used_us / 1e6:.3f}, and it goes back to"
-                    f" {lane.handed_by.key}"
+                    f" {call_slot.handed_by.key}"
                 )
         self._watch.kernel.seen["items that were used did not come back"] += len(used)
 

@@ -93,7 +93,7 @@ class BlackBox:
         call = copy or call
         if recorded is None:
             return
-        if call.lost or call.lane is None:
+        if call.lost or call.call_slot is None:
             self.history.unknown(recorded)  # a call that was never sent: Empty says that it had no time, and no more
         elif call.status == Status.ERROR:
             code = call.value[0]
@@ -112,7 +112,7 @@ class BlackBox:
         if recorded is None:
             return
         recorded.returned, recorded.value = None, None
-        if ask.manner.hands_out:
+        if ask.policy.hands_out:
             self.history.gave_up(recorded)
         else:
             self.history.unknown(recorded)

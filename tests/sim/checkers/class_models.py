@@ -15,13 +15,13 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading.wire.classes import marks
+from dthreading.wire.classes import decorators
 from dthreading.wire.messages import Status
-from replicas.classes.images import Image
-from replicas.classes.library import Clock
-from replicas.classes.loading import Loaded
-from replicas.classes.messages import AT, LEFT, Step
-from replicas.machine import commands
+from replicas.classes.checkpoints import Image
+from replicas.classes.class_loader import Loaded
+from replicas.classes.host_messages import AT, LEFT, Step
+from replicas.classes.patched_modules import Clock
+from replicas.machine import log_commands
 from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
 from tests.sim.classes import DATA, SIGHT, VERSIONS, Version
 
@@ -86,13 +86,13 @@ class Object(Model):
     def _find(self, key: tuple[int, ...]) -> Waiting | None:
         return next((waiting for waiting in self.waiting if waiting.caller[:3] == key), None)
 
-    def counts(self, entry: commands.Ran) -> bool:
+    def counts(self, entry: log_commands.Ran) -> bool:
         """Whether it goes on from this state, for those who are still there."""
         needed = [key for step, key, _ in entry.steps if step != Step.WAITS and key[0]]
         heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
         return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
 
-    def ran(self, entry: commands.Ran) -> None:
+    def ran(self, entry: log_commands.Ran) -> None:
         """One that counts."""
         reference = self.reference
         assert entry.now_ms >= self.now_ms, "its time has gone back"
@@ -165,7 +165,7 @@ class Object(Model):
 
     def _run(self, session: int, name: str, values: list[Any]) -> Any:
         """The bytes of what it returns, or where it waits."""
-        marks.present.caller = str(session)
+        decorators.present.caller = str(session)
         while self._holds(name, values):
             before = deepcopy(vars(self.me))
             try:
@@ -175,7 +175,7 @@ class Object(Model):
                 self.reference.seen.append("object: a call failed half way")
                 return _ANY_ERROR
             self.fresh = self.fresh and before == vars(self.me)
-            if not isinstance(result, marks.Later):
+            if not isinstance(result, decorators.Later):
                 return DATA.dumps(result)
             name, values = result.method.__name__, list(result.arguments)
         return [name, values]
@@ -225,7 +225,7 @@ def _loaded(name: str, number: int) -> Loaded:
     return Loaded(version.program, Clock(lambda: 0.0), dates=False)
 
 
-def ran(reference: Reference, entry: commands.Ran) -> None:
+def ran(reference: Reference, entry: log_commands.Ran) -> None:
     """Its calls are in the log by now."""
     model = next(
         (one for one in reference.objects.values() if isinstance(one, Object) and one.number == entry.object), None
@@ -238,7 +238,7 @@ def ran(reference: Reference, entry: commands.Ran) -> None:
             reference.seen.append("object: an entry did not count")
 
 
-def defined(reference: Reference, coming: commands.Define) -> None:
+def defined(reference: Reference, coming: log_commands.Define) -> None:
     """The group has another class, or another version of one."""
     version = next(version for version in VERSIONS if version.program == coming.program)
     known = reference.classes.get((coming.namespace, version.name))

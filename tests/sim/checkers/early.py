@@ -31,8 +31,8 @@ class Foreseen(NamedTuple):
 
 def name_of(call: PendingCall) -> CallName:
     assert call.session is not None
-    assert call.lane is not None
-    return call.session.id, call.lane.index, call.number
+    assert call.call_slot is not None
+    return call.session.id, call.call_slot.index, call.number
 
 
 class Early:
@@ -65,8 +65,8 @@ class Early:
     def decided(self, slot: int, replies: list[Said]) -> None:
         """The witness answers this, and `Told` knows it."""
         reference = self._told.reference
-        for session, lane, number, status, value in replies:
-            name = (session, lane, number)
+        for session, call_slot, number, status, value in replies:
+            name = (session, call_slot, number)
             if name not in self._foreseen or status == Status.PARKED or self._told.calls[name].slot != slot:
                 continue
             first = self._foreseen[name][0]
@@ -116,7 +116,7 @@ class Early:
         return last
 
     def confirmed(self, copy: PendingCall) -> None:
-        """The client has given the lane back. Puts the answer where `Told` looks for it."""
+        """The client has given the call slot back. Puts the answer where `Told` looks for it."""
         if copy.lost:
             self._seen["early: lost with its session"] += 1
             return

@@ -56,7 +56,7 @@ def same_lines(reference: Reference, machine: Machine) -> None:
 
 def _replies(effects: Effects) -> list[Said]:
     return [
-        (session, reply.lane, reply.number, int(reply.status), _said(reply))
+        (session, reply.call_slot, reply.number, int(reply.status), _said(reply))
         for session, reply in effects.replies
         if type(reply) is Reply
     ]

@@ -223,7 +223,7 @@ class Condition(Model):
         self.unnotified: list[Waiting] = []
         """Whoever waits in either line and was not notified."""
         self.unheard: dict[tuple[int, int], bool] = {}
-        """(session, lane) of answers that say "notified" and may not have arrived."""
+        """(session, call slot) of answers that say "notified" and may not have arrived."""
 
     def kept(self) -> bool:
         return super().kept() or self.pins > 0
@@ -276,7 +276,7 @@ class Condition(Model):
         self._unpin(waiting)
         notified = waiting not in self.unnotified
         if notified:
-            self.unheard[waiting.caller.session, waiting.caller.lane] = True
+            self.unheard[waiting.caller.session, waiting.caller.call_slot] = True
             self.reference.has(waiting.caller.session, self)
         else:
             self.unnotified.remove(waiting)
@@ -299,7 +299,7 @@ class Condition(Model):
             self.notify(1)  # a notify is never spent on whoever has gone
 
     def heard(self, caller: Caller) -> None:
-        self.unheard.pop((caller.session, caller.lane), None)
+        self.unheard.pop((caller.session, caller.call_slot), None)
         if not any(session == caller.session for session, _ in self.unheard):
             self.reference.has_not(caller.session, self)
 

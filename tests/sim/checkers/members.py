@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.paxos.types import Configuration, Entry, EntryKind
 from replicas.paxos.values import decode_ballot, decode_configuration
 from tests.sim.checkers.watch import Watch
@@ -57,7 +57,7 @@ MEMBERS_SOMETIMES: Final = (
 NEWCOMERS_MAX: Final = 16
 MEMBERS_MAX: Final = 7
 SILENT_MS: Final = 1_700
-"""As `changing.py` has it, with room for clocks and a turn of the loop."""
+"""As `reconfiguration.py` has it, with room for clocks and a turn of the loop."""
 KNOWN_US: Final = 2_500_000
 """So long after a replica has fallen every leader that has been well knows it."""
 NEAR_ENTRIES: Final = 60
@@ -171,13 +171,13 @@ class Members:
     def _obey(self, entry: Entry) -> None:
         self._touched = False
         try:
-            command = commands.codec.decode(entry.value)
+            command = log_commands.codec.decode(entry.value)
         except ProtocolError:
             return
-        if isinstance(command, commands.Admit):
+        if isinstance(command, log_commands.Admit):
             self._touched = True
             self._admit(Newcomer(*command))
-        elif isinstance(command, commands.Dismiss):
+        elif isinstance(command, log_commands.Dismiss):
             self._touched = True
             newcomer = self.newcomers.pop(command.replica, None)
             if newcomer is not None:

@@ -35,7 +35,7 @@ class Caller(NamedTuple):
     """One call's name, and what it called."""
 
     session: int
-    lane: int
+    call_slot: int
     number: int
     operation: str
 

@@ -15,7 +15,7 @@ import random
 from typing import Any, Final
 
 from dthreading.wire import messages as wire
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.sim.checkers.judging import judged, same_lines, shows
@@ -74,7 +74,7 @@ class Examination:
             sessions = [*self.reference.sessions]
             self._luck.shuffle(sessions)
             for session in sessions:
-                self.ask(commands.Expire(session, self.reference.sessions[session].epoch, *self._in_force()))
+                self.ask(log_commands.Expire(session, self.reference.sessions[session].epoch, *self._in_force()))
             self._empty(b"probe 2")
             same_lines(self.reference, self.machine)
         except Exception as error:
@@ -88,7 +88,7 @@ class Examination:
         if type(question) is Ballot:
             kind, value = EntryKind.LEADS, encode_ballot(question)
         else:
-            kind, value, command = EntryKind.COMMAND, commands.codec.encode(question), question
+            kind, value, command = EntryKind.COMMAND, log_commands.codec.encode(question), question
         entry = Entry(self.machine.applied + 1, Ballot(1, 1), kind, value)
         effects = self.machine.apply(entry)
         assert not effects.faults, effects.faults

@@ -132,16 +132,16 @@ class Promptness:
             return
         session, straggling_us = client.session, self.straggling_us()
         for running, call in pending:
-            if call.settled or call.lane is None or call.session is not session:
+            if call.settled or call.call_slot is None or call.session is not session:
                 continue
-            name = (session.id, call.lane.index, call.number)
+            name = (session.id, call.call_slot.index, call.number)
             due_us = self._due_since_us(client._since[id(running)][1], name, call)
             if due_us is not None:
                 self._check(client, running.ask, well_us, due_us + straggling_us)
-        for lane in session._lanes.all():
-            if lane.undo is not None:
-                due_us = self._first_seen_us((session.id, lane.index, lane.undo.number))
-                self._check(client, f"the undo of {lane.undo.operation}", well_us, due_us + straggling_us)
+        for call_slot in session._call_slots.all():
+            if call_slot.undo is not None:
+                due_us = self._first_seen_us((session.id, call_slot.index, call_slot.undo.number))
+                self._check(client, f"the undo of {call_slot.undo.operation}", well_us, due_us + straggling_us)
 
     def _check(self, client: WatchedClient, what: object, well_us: int, due_us: int) -> None:
         self._watch.kernel.seen["calls that had to be answered promptly"] += 1
@@ -156,11 +156,11 @@ class Promptness:
         if answered is not None:
             return max(began_us, answered[1])
         session = self._watch.reference.sessions.get(name[0])
-        lane = session.lanes.get(name[1]) if session is not None else None
-        if lane is None or lane.number < name[2] or lane.waiting is None:
+        call_slot = session.call_slots.get(name[1]) if session is not None else None
+        if call_slot is None or call_slot.number < name[2] or call_slot.waiting is None:
             return began_us
-        owner = lane.waiting.owner
-        stays = owner.kind == "Barrier" or (owner.kind == "Condition" and lane.waiting.line is not owner.lines[0])
+        owner = call_slot.waiting.owner
+        stays = owner.kind == "Barrier" or (owner.kind == "Condition" and call_slot.waiting.line is not owner.lines[0])
         return None if stays or not call.withdrawn else self._first_seen_us(name)
 
     def _first_seen_us(self, name: CallName) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dthreading.wire import messages as wire
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.sim.checkers.class_models import Object
 from tests.sim.checkers.lock_models import Condition, Lock, ReadWriteLock
@@ -55,24 +55,26 @@ class Questions:
 
     # --- of clients
 
-    def _lane(self, session: Session) -> tuple[int, int]:
-        """One of its lanes, with the number of the lane's latest call; rather one in which something is open."""
-        open_ones = [index for index, lane in session.lanes.items() if lane.waiting or lane.handed_by]
-        some = open_ones if open_ones and self._luck.random() < 0.7 else [*session.lanes]
+    def _call_slot(self, session: Session) -> tuple[int, int]:
+        """One of its call slots, with the number of its latest call; rather one in which something is open."""
+        open_ones = [
+            index for index, call_slot in session.call_slots.items() if call_slot.waiting or call_slot.handed_by
+        ]
+        some = open_ones if open_ones and self._luck.random() < 0.7 else [*session.call_slots]
         index = self._luck.choice(some) if some else 0
-        return index, session.lanes[index].number if some else 0
+        return index, session.call_slots[index].number if some else 0
 
     def _about(self, number: int) -> int:
         """That number, or one of an earlier or a later call."""
         return max(0, number + self._luck.choice((0, 0, 0, -1, -1, 1)))
 
     def _withdraws(self, id: int, session: Session) -> Any:
-        index, number = self._lane(session)
+        index, number = self._call_slot(session)
         return wire.Withdraw(id, index, self._about(number), self._luck.random() < 0.6)
 
     def _acknowledges(self, id: int, session: Session) -> Any:
-        lanes = [self._lane(session) for _ in range(self._luck.choice((1, 1, 2)))]
-        return wire.Acknowledge(id, tuple((index, self._about(number)) for index, number in lanes))
+        call_slots = [self._call_slot(session) for _ in range(self._luck.choice((1, 1, 2)))]
+        return wire.Acknowledge(id, tuple((index, self._about(number)) for index, number in call_slots))
 
     def _detaches(self, id: int, session: Session) -> Any:
         return wire.Detach(id, self._luck.choice([*session.handles] or [1]))
@@ -94,11 +96,11 @@ class Questions:
         return max(0, round + self._luck.choice((0, 0, 0, 0, -1, 1))), replica
 
     def _expires(self, id: int, session: Session) -> Any:
-        return commands.Expire(id, max(0, session.epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
+        return log_commands.Expire(id, max(0, session.epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
 
     def _resets(self, id: int, session: Session) -> Any:
         namespace, epoch = self._luck.choice([*self._reference.members.items()])
-        return commands.Reset(namespace, max(0, epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
+        return log_commands.Reset(namespace, max(0, epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
 
     def _leads(self, id: int, session: Session) -> Any:
         return Ballot(*self._ballot())
@@ -113,11 +115,11 @@ class Questions:
         handle = luck.choice([*handles])
         model = handles[handle]
         if luck.random() < 0.5:
-            free = [index for index, lane in session.lanes.items() if lane.waiting is None]
+            free = [index for index, call_slot in session.call_slots.items() if call_slot.waiting is None]
             index = luck.choice(free) if free else 200
         else:
-            index = luck.choice([*session.lanes, 200, 201])
-        known = session.lanes.get(index)
+            index = luck.choice([*session.call_slots, 200, 201])
+        known = session.call_slots.get(index)
         number = (known.number if known is not None else 0) + luck.choice((1, 1, 1, 1, 2, 0))
         if luck.random() < 0.05 and model.reads:
             operation, arguments = luck.choice(model.reads), model.read_with

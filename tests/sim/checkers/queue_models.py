@@ -14,7 +14,7 @@ class Handed:
     """An item in somebody's hands."""
 
     session: int
-    lane: int
+    call_slot: int
     thread: int
     item: Any
     heard: bool = False
@@ -78,7 +78,7 @@ class SimpleQueue(Model):
     def do_get(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
         if self.items:
             item = self.next_item()
-            self._hand(caller.session, caller.lane, thread, item)
+            self._hand(caller.session, caller.call_slot, thread, item)
             self._let_in()
             return item[2]
         if self.over:
@@ -130,7 +130,7 @@ class SimpleQueue(Model):
         if waiting is None:
             self.place(item)
         else:
-            self._hand(waiting.caller.session, waiting.caller.lane, waiting.thread, item)
+            self._hand(waiting.caller.session, waiting.caller.call_slot, waiting.thread, item)
             self.told(waiting, item[2])
 
     def _let_in(self) -> None:
@@ -138,8 +138,8 @@ class SimpleQueue(Model):
             self._in(*waiting.data)
             self.told(waiting, self._receipt(waiting.data[0]) if waiting.caller.operation == "offer" else None)
 
-    def _hand(self, session: int, lane: int, thread: int, item: Any) -> None:
-        self.handed.append(Handed(session, lane, thread, item))
+    def _hand(self, session: int, call_slot: int, thread: int, item: Any) -> None:
+        self.handed.append(Handed(session, call_slot, thread, item))
         self.reference.has(session, self)
 
     def _fewer(self, n: int) -> None:
@@ -191,7 +191,9 @@ class SimpleQueue(Model):
                 self.reference.has_not(session, self)
 
     def _unheard(self, caller: Caller) -> list[Handed]:
-        return [h for h in self.handed if (h.session, h.lane) == (caller.session, caller.lane) and not h.heard]
+        return [
+            h for h in self.handed if (h.session, h.call_slot) == (caller.session, caller.call_slot) and not h.heard
+        ]
 
     def heard(self, caller: Caller) -> None:
         for handed in self._unheard(caller):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group as one sequential program: every entry of the log is done once more here, and each answer is compared.
 
-Sessions, lanes, handles and lifetimes as ARCHITECTURE.md tells of them, over the models of the objects. It shares
+Sessions, call slots, handles and lifetimes as ARCHITECTURE.md tells of them, over the models of the objects. It shares
 nothing with `replicas` but the bytes of the log. So it is the witness that the log is an order in which every object
 behaves as one in a single process would, that no call is done twice, and that nobody waits for what is free: whoever
 can go on is told in the same entry, in the order of coming, or the answers differ.
@@ -14,7 +14,7 @@ from typing import Any
 
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.paxos.values import Entry, EntryKind, decode_ballot
 from tests.sim.checkers import class_models, lock_models, queue_models, signal_models
 from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
@@ -28,7 +28,7 @@ MODELS: dict[str, type[Model]] = {
 }
 
 Said = tuple[int, int, int, int, Any]
-"""An answer: session, lane, number, status, and the value or the error's code."""
+"""An answer: session, call slot, number, status, and the value or the error's code."""
 WITHDRAWN = "runtime"
 
 
@@ -40,7 +40,7 @@ class Pledge:
 
 
 @dataclass(eq=False, slots=True)
-class Lane:
+class CallSlot:
     number: int
     operation: str = ""
     waiting: Waiting | None = None
@@ -54,7 +54,7 @@ class Session:
     nonce: bytes
     namespaces: dict[str, None]
     epoch: int = 1
-    lanes: dict[int, Lane] = field(default_factory=dict)
+    call_slots: dict[int, CallSlot] = field(default_factory=dict)
     handles: dict[int, Model | str] = field(default_factory=dict)
     handle_top: int = 0
     has: dict[Model, None] = field(default_factory=dict)
@@ -104,25 +104,25 @@ class Reference:
         match command:
             case wire.Open():
                 self._open(command)
-            case commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
+            case log_commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
                 known = self.sessions.get(session)
                 if known is not None and known.epoch == epoch and (round, replica) == self.in_force:
                     self.expired = True
                     self._end(session)
-            case commands.Reset(namespace=namespace, epoch=epoch, round=round, replica=replica):
+            case log_commands.Reset(namespace=namespace, epoch=epoch, round=round, replica=replica):
                 unused = not any(namespace in session.namespaces for session in self.sessions.values())
                 if unused and (round, replica) == self.in_force and self.members.get(namespace) == epoch:
                     self._reset(namespace)
-            case commands.Define():
+            case log_commands.Define():
                 class_models.defined(self, command)
-            case commands.Ran():
+            case log_commands.Ran():
                 for body in command.calls:
-                    self._obey(commands.codec.decode(body))
+                    self._obey(log_commands.codec.decode(body))
                 class_models.ran(self, command)
             case wire.Close(session=session):
                 if session in self.sessions:
                     self._end(session)
-            case commands.Delete(namespace=namespace, name=name):
+            case log_commands.Delete(namespace=namespace, name=name):
                 if (namespace, name) in self.objects:
                     self._delete(self.objects[namespace, name])
             case wire.Call() | wire.Withdraw() | wire.Acknowledge() | wire.Attach() | wire.Detach() | wire.Resume():
@@ -255,120 +255,120 @@ class Reference:
     def _drop(self, model: Model) -> None:
         for session in self.sessions.values():
             session.has.pop(model, None)
-            for lane in session.lanes.values():
-                lane.handed_by = lane.handed_by if lane.handed_by is not model else None
+            for call_slot in session.call_slots.values():
+                call_slot.handed_by = call_slot.handed_by if call_slot.handed_by is not model else None
         del self.objects[model.key]
         self.touched.add(model.key)
 
     # --- calls
 
     def _call(self, session: Session, call: wire.Call) -> None:
-        known = session.lanes.get(call.lane)
+        known = session.call_slots.get(call.call_slot)
         if known is not None and call.number <= known.number:
             self.seen.append("copy of a call")
             target = session.handles.get(call.handle)
             if isinstance(target, Model):
                 self.touched.add(target.key)
             if call.number == known.number:
-                self._again(call.session, call.lane, known)
+                self._again(call.session, call.call_slot, known)
             return
-        lane = self._next(call.session, session, call.lane, call.number)
-        lane.operation = call.operation
-        caller = Caller(call.session, call.lane, call.number, call.operation)
+        call_slot = self._next(call.session, session, call.call_slot, call.number)
+        call_slot.operation = call.operation
+        caller = Caller(call.session, call.call_slot, call.number, call.operation)
         try:
             model = self.meant(call.session, call.handle)
             answer = model.call(caller, call.arguments)
         except Raises as error:
-            self._answer(caller, lane, 1, error.code)
+            self._answer(caller, call_slot, 1, error.code)
             return
         if answer is WAITS:
-            if call.tell and lane.waiting is not None and model.kind != "Object":
-                self.said.append((call.session, call.lane, call.number, int(Status.PARKED), None))
+            if call.tell and call_slot.waiting is not None and model.kind != "Object":
+                self.said.append((call.session, call.call_slot, call.number, int(Status.PARKED), None))
             return
-        self._answer(caller, lane, 0, answer)
+        self._answer(caller, call_slot, 0, answer)
         if call.operation in model.undoable or call.operation in model.followed:
-            lane.handed_by = model
+            call_slot.handed_by = model
 
-    def _next(self, id: int, session: Session, index: int, number: int) -> Lane:
-        """The lane has a new call; so whoever waited there has gone, and what was answered there has arrived."""
-        known = session.lanes.get(index)
+    def _next(self, id: int, session: Session, index: int, number: int) -> CallSlot:
+        """The call slot has a new call; so whoever waited there has gone, and what was answered there has arrived."""
+        known = session.call_slots.get(index)
         if known is not None and known.waiting is not None:
             self._gone(session, index, known)
         elif known is not None:
             self._heard(id, index, known)
-        lane = session.lanes[index] = Lane(number)
-        return lane
+        call_slot = session.call_slots[index] = CallSlot(number)
+        return call_slot
 
-    def _again(self, session: int, index: int, lane: Lane) -> None:
-        if lane.answer is not None:
-            self.seen.append("answered from the lane")
-            self.said.append((session, index, lane.number, *lane.answer))
-        elif lane.waiting is not None:
-            self.said.append((session, index, lane.number, int(Status.PARKED), None))
+    def _again(self, session: int, index: int, call_slot: CallSlot) -> None:
+        if call_slot.answer is not None:
+            self.seen.append("answered from the call slot")
+            self.said.append((session, index, call_slot.number, *call_slot.answer))
+        elif call_slot.waiting is not None:
+            self.said.append((session, index, call_slot.number, int(Status.PARKED), None))
 
-    def _gone(self, session: Session, index: int, lane: Lane) -> None:
-        waiting = lane.waiting
+    def _gone(self, session: Session, index: int, call_slot: CallSlot) -> None:
+        waiting = call_slot.waiting
         assert waiting is not None
         line = waiting.line
         assert line is not None
         self.touched.add(waiting.owner.key)
         waiting.leave()
-        lane.waiting = None
+        call_slot.waiting = None
         del session.waits[index]
         waiting.owner.left(waiting, line)
 
-    def _heard(self, session: int, index: int, lane: Lane) -> None:
-        model, lane.handed_by = lane.handed_by, None
+    def _heard(self, session: int, index: int, call_slot: CallSlot) -> None:
+        model, call_slot.handed_by = call_slot.handed_by, None
         if model is not None:
             self.touched.add(model.key)
-            model.heard(Caller(session, index, lane.number, lane.operation))
+            model.heard(Caller(session, index, call_slot.number, call_slot.operation))
 
     def _acknowledge(self, session: Session, acknowledge: wire.Acknowledge) -> None:
         for index, number in acknowledge.answers:
-            lane = session.lanes.get(index)
-            if lane is not None and lane.number == number and lane.waiting is None:
-                self._heard(acknowledge.session, index, lane)
-                lane.answer = None
+            call_slot = session.call_slots.get(index)
+            if call_slot is not None and call_slot.number == number and call_slot.waiting is None:
+                self._heard(acknowledge.session, index, call_slot)
+                call_slot.answer = None
 
     def _withdraw(self, session: Session, withdraw: wire.Withdraw) -> None:
         id, index, number, undo = withdraw
-        lane = session.lanes.get(index)
-        if lane is None or number > lane.number:
+        call_slot = session.call_slots.get(index)
+        if call_slot is None or number > call_slot.number:
             self.seen.append("withdrawn before it was seen")
-            lane = self._next(id, session, index, number)
-        elif number < lane.number:
+            call_slot = self._next(id, session, index, number)
+        elif number < call_slot.number:
             return
-        elif lane.waiting is not None and not undo:
+        elif call_slot.waiting is not None and not undo:
             self.seen.append("withdrawn while it waited")
-            self.touched.add(lane.waiting.owner.key)
-            lane.waiting.owner.timed_out(lane.waiting)
+            self.touched.add(call_slot.waiting.owner.key)
+            call_slot.waiting.owner.timed_out(call_slot.waiting)
             return
-        elif lane.waiting is not None:
+        elif call_slot.waiting is not None:
             self.seen.append("given up while it waited")
-            self._gone(session, index, lane)
+            self._gone(session, index, call_slot)
         else:
-            handed_by, answer = lane.handed_by, lane.answer
-            can_undo = handed_by is not None and lane.operation in handed_by.undoable
+            handed_by, answer = call_slot.handed_by, call_slot.answer
+            can_undo = handed_by is not None and call_slot.operation in handed_by.undoable
             gave = answer is not None and answer[0] == 0 and answer[1] is not None and answer[1] is not False
             # A grant is never said again to whoever undoes it: it would be taken for one that was on its way.
             if not undo or (answer is not None and not can_undo and (handed_by is not None or not gave)):
                 self.seen.append("withdrawn after it was granted")
-                self._again(id, index, lane)
+                self._again(id, index, call_slot)
                 return
             if handed_by is not None and answer is not None:
                 self.seen.append("given back after it was granted")
                 self.touched.add(handed_by.key)
-                handed_by.taken_back(Caller(id, index, number, lane.operation), answer[1])
-        lane.handed_by = None
-        lane.answer = (1, WITHDRAWN)
+                handed_by.taken_back(Caller(id, index, number, call_slot.operation), answer[1])
+        call_slot.handed_by = None
+        call_slot.answer = (1, WITHDRAWN)
         self.said.append((id, index, number, 1, WITHDRAWN))
 
     def waits(self, waiting: Waiting) -> None:
         """That call waits from now on."""
         session = self.sessions[waiting.caller.session]
         waiting.reign = self.in_force
-        session.waits[waiting.caller.lane] = waiting
-        session.lanes[waiting.caller.lane].waiting = waiting
+        session.waits[waiting.caller.call_slot] = waiting
+        session.call_slots[waiting.caller.call_slot].waiting = waiting
 
     def settle(self, waiting: Waiting, status: int, value: Any) -> None:
         """It waits no more."""
@@ -377,17 +377,17 @@ class Reference:
         if waiting.reign != self.in_force:
             self.seen.append("woken under a later leader")
         session = self.sessions[caller.session]
-        lane = session.lanes[caller.lane]
-        assert lane.waiting is waiting
-        lane.waiting = None
-        del session.waits[caller.lane]
+        call_slot = session.call_slots[caller.call_slot]
+        assert call_slot.waiting is waiting
+        call_slot.waiting = None
+        del session.waits[caller.call_slot]
         if not status and (caller.operation in model.undoable or caller.operation in model.followed):
-            lane.handed_by = model
-        self._answer(caller, lane, status, value)
+            call_slot.handed_by = model
+        self._answer(caller, call_slot, status, value)
 
-    def _answer(self, caller: Caller, lane: Lane, status: int, value: Any) -> None:
-        lane.answer = (status, value)
-        self.said.append((caller.session, caller.lane, caller.number, status, value))
+    def _answer(self, caller: Caller, call_slot: CallSlot, status: int, value: Any) -> None:
+        call_slot.answer = (status, value)
+        self.said.append((caller.session, caller.call_slot, caller.number, status, value))
 
     # --- fences
 
@@ -407,9 +407,9 @@ class Reference:
             assert type(fence) is int
             assert fence > self.fence, f"{pledge.lock.key} is granted with fence {fence}, after {self.fence}"
             pledge.lock.fence = fence
-        lane = self.sessions[session].lanes[index]
-        if fences and lane.answer is not None and lane.answer[1] is ours:
-            lane.answer = (status, value)
+        call_slot = self.sessions[session].call_slots[index]
+        if fences and call_slot.answer is not None and call_slot.answer[1] is ours:
+            call_slot.answer = (status, value)
 
     def fences_given(self, fences: list[int]) -> None:
         """All of one entry."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from replicas.machine import commands
+from replicas.machine import log_commands
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -39,6 +39,6 @@ class Reigns:
         """A command was applied."""
         self._heard.update(session for session, _ in effects.opened)
         self._heard.update(effects.resumed)
-        if type(command) is commands.Hears:
+        if type(command) is log_commands.Hears:
             self._is_told = True
             self._heard.update(command.sessions)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from dthreading.wire import messages as wire
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.types import NO_BALLOT
-from replicas.replica.messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
+from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
@@ -28,7 +28,7 @@ class Rounds:
 
     Args:
         core: the replica.
-        answered: says whether the log has answered that call (session, lane, number).
+        answered: says whether the log has answered that call (session, call slot, number).
         former: the streams that its former lives have begun; this one's are added.
 
     """
@@ -56,7 +56,7 @@ class Rounds:
             if type(message) is wire.Keepalive:
                 self._asks((message.session, message.beat))
             elif type(message) is wire.Call:
-                self._asks((message.session, message.lane, message.number))
+                self._asks((message.session, message.call_slot, message.number))
             client_said(connection, message, body)
 
         def hears_peer(source: int, message: Any) -> None:
@@ -118,7 +118,7 @@ class Rounds:
                     self._is_confirmed((message.session, message.beat), message)
             elif type(message) is wire.Reply and message.status == wire.Status.OK and self._core.paxos.leads:
                 link = self._core._hosting._links.get(connection)
-                name = (link.session or 0 if link is not None else 0, message.lane, message.number)
+                name = (link.session or 0 if link is not None else 0, message.call_slot, message.number)
                 if name in self._asked and not self._answered(name):
                     self._is_confirmed(name, message)
         for _, message in send_now:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 SOMETIMES = (
     # of calls
-    "answered from the lane",
+    "answered from the call slot",
     "copy of a call",
     "given back after it was granted",
     "given up while it waited",

@@ -91,7 +91,7 @@ class Streams:
 
     def asks(self, call: PendingCall) -> None:
         """A call has begun; if it goes to the log, its turn is kept."""
-        if call.manner is READ:
+        if call.policy is READ:
             self._unframed.append(call)
 
     def says(self, words: Words, connection: int, body: bytes, now_us: int) -> None:
@@ -151,10 +151,10 @@ class Streams:
         self._forget(owed)
         for word in owed.values():
             if type(word) is wire.Withdraw:
-                lane = session._lanes.get(word.lane)
-                assert lane is not None
-                call = lane.undo if word.undo else lane.pending
-                stands = word.undo and self._stands((word.session, word.lane, word.number))
+                call_slot = session._call_slots.get(word.call_slot)
+                assert call_slot is not None
+                call = call_slot.undo if word.undo else call_slot.pending
+                stands = word.undo and self._stands((word.session, word.call_slot, word.number))
                 if not stands and (call is None or call.number != word.number):
                     continue
             raise AssertionError(f"{words.client.name} came back, and did not say again {word}")
@@ -191,11 +191,11 @@ class Streams:
             self._forget(words.again)
             words.again = {}
         words.beats = {other: then for other, then in words.beats.items() if other > beat}
-        for lane in session._lanes.all():
-            call = lane.pending
+        for call_slot in session._call_slots.all():
+            call = call_slot.pending
             if call is None:
                 continue
-            slot, _ = answered.get((session.id, lane.index, call.number), (0, 0))
+            slot, _ = answered.get((session.id, call_slot.index, call.number), (0, 0))
             assert not words.taken_up < slot <= known, (
                 f"{words.client.name} was not told of the answer to {call.operation} on {call.target} in slot {slot},"
                 f" though its replica was at {known}"

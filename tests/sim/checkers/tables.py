@@ -15,7 +15,7 @@ from replicas.paxos.types import Role
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
-    from replicas.replica.leadership import Leadership
+    from replicas.replica.leader_duties import LeaderDuties
 
 __all__ = ["Tables"]
 
@@ -75,17 +75,17 @@ class Tables:
         learns = paxos.role is Role.LEARNER
         if core._epoch == paxos.configuration.epoch:  # (else it notices in its next turn)
             assert core._learns == learns, f"to its clients it is a {'member' if learns else 'newcomer'}"
-        self._met = self._met | core.acquaintance._met.keys() if learns else set()
+        self._met = self._met | core.known_peers._met.keys() if learns else set()
         if not core._members.due and not core._postponed:
             own = paxos.replica
             others = self._met | roster.members.keys() | roster.newcomers.keys()
             forgotten = {replica for replica in others if not roster.has_left(replica)} - {own, *paxos.guides}
             assert not (forgotten and learns), f"it never asks {forgotten}, of whom it knows"
-            others = roster.members.keys() | roster.newcomers.keys() | core.acquaintance._met.keys()
+            others = roster.members.keys() | roster.newcomers.keys() | core.known_peers._met.keys()
             unlinked = others - {own} - (others if self._links is None else self._links)
             assert not unlinked, f"it has no link with {unlinked}, of whom it knows"
 
-    def _leadership_is_sound(self, leadership: Leadership) -> None:
+    def _leadership_is_sound(self, leadership: LeaderDuties) -> None:
         core, machine = self._core, self._core.machine
         assert core.paxos.ready, "it serves, and its LEADS is not chosen"
         assert leadership._machine is machine, "it serves from another state"

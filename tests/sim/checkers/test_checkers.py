@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from dthreading.session import calls
+from dthreading.session.call_slots import CallSlot
 from dthreading.session.calls import PendingCall, Target
 from dthreading.session.core import ClientSession
-from dthreading.session.lanes import Lane
 from dthreading.testing.history.linearizability import Verdict
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
-from replicas.machine import commands, sessions
+from replicas.machine import log_commands, sessions
 from replicas.machine.core import Machine
 from replicas.objects.condition import Condition
 from replicas.objects.deliveries import Deliveries
 from replicas.objects.lock import Ownable
-from replicas.objects.waiting import WaitQueue
+from replicas.objects.wait_queue import WaitQueue
 from replicas.paxos.types import Durable
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.sim.checkers import Watch
@@ -54,25 +54,25 @@ class Group:
     def says(self, *said: Any) -> None:
         """A client's words, or a leader's."""
         for message in said:
-            self.entry(EntryKind.COMMAND, commands.codec.encode(message))
+            self.entry(EntryKind.COMMAND, log_commands.codec.encode(message))
 
     def attach(self, handle: int, kind: str, *arguments: Any) -> None:
         """For both sessions."""
         for session in (2, 3):
             self.says(wire.Attach(session, handle, "simulated", f"{kind} {handle}", kind, arguments, 0, True))
 
-    def call(self, session: int, lane: int, number: int, handle: int, operation: str, *arguments: Any) -> None:
+    def call(self, session: int, call_slot: int, number: int, handle: int, operation: str, *arguments: Any) -> None:
         """One call."""
-        self.says(wire.Call(session, lane, number, handle, operation, arguments, False))
+        self.says(wire.Call(session, call_slot, number, handle, operation, arguments, False))
 
 
 def two_at_a_lock() -> Group:
-    """Session 2 holds it, and lanes 0, 1, 2 of session 3 wait in that order."""
+    """Session 2 holds it, and call slots 0, 1, 2 of session 3 wait in that order."""
     group = Group()
     group.attach(1, "Lock")
     group.call(2, 0, 1, 1, "acquire", True, 7)
-    for lane in range(3):
-        group.call(3, lane, 1, 1, "acquire", True, lane)
+    for call_slot in range(3):
+        group.call(3, call_slot, 1, 1, "acquire", True, call_slot)
     return group
 
 
@@ -102,7 +102,7 @@ def _forget_the_next(self: Ownable) -> None:
 
 
 def _no_copies(self: Machine, session: Any, index: int, number: int) -> Any:
-    return session.lanes.setdefault(index, sessions.Lane(number))
+    return session.call_slots.setdefault(index, sessions.CallSlot(number))
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_an_unfair_or_forgetful_lock_is_found(
 
 
 def test_a_call_that_is_done_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At most once, from (session, lane, number)."""
+    """At most once, from (session, call slot, number)."""
     monkeypatch.setattr(Machine, "_new_number", _no_copies)
     group = Group()
     group.attach(1, "Semaphore", 0)
@@ -138,9 +138,9 @@ def test_a_notification_spent_on_the_dead_is_found(monkeypatch: pytest.MonkeyPat
     group = Group()
     group.attach(1, "Lock")
     group.attach(2, "Condition", "simulated", "Lock 1", "Lock")
-    for fence, (session, lane) in enumerate([(3, 0), (2, 0)], 1):
-        group.call(session, lane, 1, 1, "acquire", True, 10 * session)
-        group.call(session, lane, 2, 2, "wait", 1, 10 * session, fence)
+    for fence, (session, call_slot) in enumerate([(3, 0), (2, 0)], 1):
+        group.call(session, call_slot, 1, 1, "acquire", True, 10 * session)
+        group.call(session, call_slot, 2, 2, "wait", 1, 10 * session, fence)
     group.call(2, 5, 1, 1, "acquire", True, 2)
     group.call(2, 5, 2, 2, "notify", 1, 2, 1, 3)
     group.call(2, 5, 3, 1, "release", 3)
@@ -238,10 +238,10 @@ class FakeClient:
         return 0.0
 
 
-def told(client: Any, ask: Ask, number: int, status: int, value: Any, *, lane: int = 0) -> PendingCall:
+def told(client: Any, ask: Ask, number: int, status: int, value: Any, *, call_slot: int = 0) -> PendingCall:
     """A call as it is settled."""
-    call = PendingCall(ask.target, ask.operation, ask.arguments, ask.manner)
-    call.session, call.lane, call.number = client.session, Lane(lane), number
+    call = PendingCall(ask.target, ask.operation, ask.arguments, ask.policy)
+    call.session, call.call_slot, call.number = client.session, CallSlot(call_slot), number
     call.status, call.value, call.settled = Status(status), value, True
     return call
 
@@ -260,7 +260,7 @@ def test_a_client_that_believes_in_an_expired_session_is_found(client: Any) -> N
     group = two_at_a_lock()
     group.watch.clients.append(client)
     with pytest.raises(AssertionError, match="its client believes in it"):
-        group.says(commands.Expire(2, 1, *BALLOT))
+        group.says(log_commands.Expire(2, 1, *BALLOT))
 
 
 def test_two_who_believe_to_hold_a_lock_are_found(client: Any) -> None:

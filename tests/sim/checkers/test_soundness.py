@@ -14,7 +14,7 @@ from dthreading.wire.codec import encode
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.types import Ballot
 from replicas.replica.core import Replica
-from replicas.replica.messages import Forward, KeepaliveConfirmed
+from replicas.replica.peer_messages import Forward, KeepaliveConfirmed
 from tests.replica.harness import Group
 from tests.sim.checkers.leases import LeaseSeen
 from tests.sim.checkers.rounds import Rounds
@@ -121,15 +121,15 @@ def test_a_learner_that_has_forgotten_whom_it_was_told_of_is_found() -> None:
     core = group.replicas[group.join("r2")]
     group.take(2)
     tables = Tables(core)
-    tables.are_sound([], {}, core.acquaintance.links(core.machine))
-    core.acquaintance.met(3, "r3", core.machine)
-    core.acquaintance._seen = core.machine.roster.changes
+    tables.are_sound([], {}, core.known_peers.links(core.machine))
+    core.known_peers.met(3, "r3", core.machine)
+    core.known_peers._seen = core.machine.roster.changes
     with pytest.raises(AssertionError, match=r"it never asks \{3\}"):
         tables.are_sound([], {})
     core.paxos.guides += (3,)
     with pytest.raises(AssertionError, match=r"it has no link with \{3\}"):
         tables.are_sound([], {})
-    tables.are_sound([], {}, core.acquaintance.links(core.machine))
+    tables.are_sound([], {}, core.known_peers.links(core.machine))
 
 
 # --- rounds and streams

@@ -22,12 +22,12 @@ from tests.sim.world import World
 BALLOT = Ballot(1, 1)
 
 
-class _Lanes(SimpleNamespace):
+class _CallSlots(SimpleNamespace):
     def get(self, index: int) -> Any:
-        return self.lanes[index]
+        return self.call_slots[index]
 
     def all(self) -> list[Any]:
-        return self.lanes
+        return self.call_slots
 
 
 class _Line:
@@ -36,8 +36,8 @@ class _Line:
     def __init__(self) -> None:
         self.at = 0
         self.stands = False
-        self.lane = SimpleNamespace(index=0, undo=None, pending=None)
-        session: Any = SimpleNamespace(id=2, _lanes=_Lanes(lanes=[self.lane]))
+        self.call_slot = SimpleNamespace(index=0, undo=None, pending=None)
+        session: Any = SimpleNamespace(id=2, _call_slots=_CallSlots(call_slots=[self.call_slot]))
         line = SimpleNamespace(connection=1, replica=1)
         client: Any = SimpleNamespace(name="c1.0", session=session, line=line, _ttl_ms=2000)
         self.client = client
@@ -91,7 +91,7 @@ def test_a_read_that_misses_what_was_said_before_is_found() -> None:
 def test_an_answer_that_is_not_told_is_found() -> None:
     """The replica has applied slot 7, where the call was answered, and acknowledges a later keepalive."""
     line = _Line()
-    line.lane.pending = SimpleNamespace(number=1, operation="acquire", target="a lock")
+    line.call_slot.pending = SimpleNamespace(number=1, operation="acquire", target="a lock")
     line.at = 7
     line.says(wire.Keepalive(2, 2))
     line.streams.acknowledged(line.words, 1, {(2, 0, 1): (7, 0)})

@@ -96,10 +96,10 @@ class Told:
 
     def decided(self, slot: int, replies: list[Said]) -> None:
         """The witness answers this."""
-        for session, lane, number, status, value in replies:
+        for session, call_slot, number, status, value in replies:
             if status == Status.PARKED:
                 continue
-            name = (session, lane, number)
+            name = (session, call_slot, number)
             self.answered[name] = slot, self.kernel.now_us
             former = self.calls.get(name)
             if former is None:
@@ -143,7 +143,7 @@ class Told:
             self._lost(ask, call)
         elif call.error is not None:
             raise call.error
-        elif session is None or call.lane is None:
+        elif session is None or call.call_slot is None:
             self._never_sent(ask, call)
         else:
             return self._answered(client, ask, call, session, since)
@@ -151,10 +151,10 @@ class Told:
 
     def abandons(self, client: SimulatedClient, ask: Ask, call: PendingCall) -> None:
         """The thread was interrupted; what the call gave, or gives yet, is given back."""
-        if ask.manner.hands_out and call.sent:
+        if ask.policy.hands_out and call.sent:
             self.given_up.append((client, ask, call))
-            if call.session is not None and call.lane is not None:
-                self.to_undo.add((call.session.id, call.lane.index, call.number))
+            if call.session is not None and call.call_slot is not None:
+                self.to_undo.add((call.session.id, call.call_slot.index, call.number))
         key = (ask.target.namespace, ask.target.name)
         self.beliefs[key] = [belief for belief in self.beliefs.get(key, []) if belief.call is not call]
 
@@ -167,8 +167,10 @@ class Told:
     def _lost(self, ask: Ask, call: PendingCall) -> None:
         session = call.session
         assert session is None or session.over, "lost, in a session that lives"
-        what = ask.manner.on_lost.during.name.lower()
-        decided = self.calls.get((session.id, call.lane.index, call.number)) if session and call.lane else None
+        what = ask.policy.on_lost.during.name.lower()
+        decided = (
+            self.calls.get((session.id, call.call_slot.index, call.number)) if session and call.call_slot else None
+        )
         happened = "had happened" if decided is not None else "had not happened"
         self.kernel.seen[f"lost, {what}, and it {happened}"] += 1
 
@@ -176,8 +178,8 @@ class Told:
         """Its session was lost, and the thread asks again, or goes on as if nothing had been: so nothing has, nor will,
         unless the end of the session takes it back.
         """
-        if call.manner.on_lost.during is not OnLost.RETRY and call.session is not None and call.lane is not None:
-            name = (call.session.id, call.lane.index, call.number)
+        if call.policy.on_lost.during is not OnLost.RETRY and call.session is not None and call.call_slot is not None:
+            name = (call.session.id, call.call_slot.index, call.number)
             what = f"{call.operation} of {call.target}"
             assert name not in self.calls, f"{what} has happened, and its thread does not reckon with that"
             self.unreckoned.add(name)
@@ -185,7 +187,7 @@ class Told:
     def _never_sent(self, ask: Ask, call: PendingCall) -> None:
         """Only time can have ended it; nobody else has heard of it."""
         assert call.withdrawn, ask
-        expected = (Status.ERROR, ask.manner.expired) if ask.manner.expired else (Status.OK, False)
+        expected = (Status.ERROR, ask.policy.expired) if ask.policy.expired else (Status.OK, False)
         told = (call.status, call.value[0] if call.status == Status.ERROR else call.value)
         assert told == expected, (ask, told)
         self.kernel.seen["timed out before it was sent"] += 1
@@ -193,9 +195,9 @@ class Told:
     def _answered(
         self, client: SimulatedClient, ask: Ask, call: PendingCall, session: ClientSession, since: int
     ) -> bool:
-        assert call.lane is not None
+        assert call.call_slot is not None
         value = call.value[0] if call.status == Status.ERROR else call.value
-        name = (session.id, call.lane.index, call.number)
+        name = (session.id, call.call_slot.index, call.number)
         decided = self.calls.get(name)
         if decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
             self._read(ask, value, since)
@@ -209,7 +211,7 @@ class Told:
         self._count(ask, call, value)
         if call.status == Status.ERROR:
             allowed = ERRORS.get(ask.operation, frozenset())
-            timed_out = call.withdrawn and value in {ask.manner.expired, "runtime"}
+            timed_out = call.withdrawn and value in {ask.policy.expired, "runtime"}
             assert value in allowed or value in {"gone", "mismatch"} or timed_out, f"{ask} raised {value}"
         elif ask.operation in {"acquire", "acquire_restore"} and value is not False:
             if not self._is_given_away(client, ask, decided.slot):
@@ -303,12 +305,17 @@ class Told:
         for key in list(self.beliefs):
             self.beliefs_hold(key)
         for client, ask, call in self.given_up:
-            if client.alive and call.session is client.session and call.lane is not None and call.lane.undo is not call:
-                self._was_undone(ask, call, call.session, call.lane.index)
+            if (
+                client.alive
+                and call.session is client.session
+                and call.call_slot is not None
+                and call.call_slot.undo is not call
+            ):
+                self._was_undone(ask, call, call.session, call.call_slot.index)
 
-    def _was_undone(self, ask: Ask, call: PendingCall, session: ClientSession, lane: int) -> None:
-        """Interrupted, its session lives, and its lane has been lent to others since: nothing of it is left."""
-        name = (session.id, lane, call.number)
+    def _was_undone(self, ask: Ask, call: PendingCall, session: ClientSession, call_slot: int) -> None:
+        """Interrupted, its session lives, and its call slot has been lent to others since: nothing of it is left."""
+        name = (session.id, call_slot, call.number)
         decided = self.calls.get(name)
         nothing = decided is None or decided.status == Status.ERROR or decided.value is False
         index_stands = ask.target.kind == "Barrier"

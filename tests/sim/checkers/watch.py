@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call
-from replicas.machine import commands
+from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.paxos.values import Entry, EntryKind
 from replicas.replica.core import Replica
@@ -101,7 +101,7 @@ class Watch:
         apply = machine.apply
 
         def watched(entry: Entry, call: Call | None = None) -> Effects:
-            assert call is None or commands.codec.decode(entry.value) == call, "the bytes say something else"
+            assert call is None or log_commands.codec.decode(entry.value) == call, "the bytes say something else"
             effects = apply(entry, call)
             self.applied(replica, machine, entry, effects)
             return effects
@@ -141,7 +141,7 @@ class Watch:
         command: Any = None
         if entry.kind == EntryKind.COMMAND:
             try:
-                command = commands.codec.decode(entry.value)
+                command = log_commands.codec.decode(entry.value)
             except ProtocolError:
                 command = None
         self._witness(entry, command, effects)
@@ -165,7 +165,7 @@ class Watch:
     def _witness(self, entry: Entry, command: Any, effects: Effects) -> None:
         reference = self.reference
         if entry.kind == EntryKind.COMMAND:
-            for value in command.calls if isinstance(command, commands.Ran) else (entry.value,):
+            for value in command.calls if isinstance(command, log_commands.Ran) else (entry.value,):
                 self.streams.applied(value)
         elif entry.kind == EntryKind.LEADS:
             self.reign_us = self.kernel.now_us

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dthreading.session.calls import READ
-from dthreading.session.fate import Fate
+from dthreading.session.retry_policy import Fate
 from dthreading.wire.messages import Alive, Status
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica
@@ -156,7 +156,7 @@ class WatchedClient(SimulatedClient):
         self._watch.black_box.asks(self, thread, running.ask, running.call)
 
     def _uses(self, call: PendingCall) -> None:
-        if call.manner.uses_up and call.status == Status.OK:
+        if call.policy.uses_up and call.status == Status.OK:
             self._watch.arrivals.used(self, call)
         super()._uses(call)
 
@@ -168,13 +168,13 @@ class WatchedClient(SimulatedClient):
         else:
             if self._judge(running.ask, call, since, ahead):
                 self._watch.promptness.decided(began_us)
-            elif call.manner is READ and not call.lost:
+            elif call.policy is READ and not call.lost:
                 self._watch.streams.read_answered(self.words, running.ask, call)
             self._watch.black_box.hears(running.ask, call)
         super()._settled(running, call)
 
     def _judge(self, ask: Any, call: PendingCall, since: int, ahead: list[PendingCall]) -> bool:
-        if not call.lost and call.lane is not None:
+        if not call.lost and call.call_slot is not None:
             since = max(since, self._watch.early.behind(call, ahead))
         return self._watch.told.hears(self, ask, call, since)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from dthreading.objects.packing import pack
+from dthreading.objects.bundler import pack
 from dthreading.wire.classes.data import Data
 from tests.sim.classes import first, second
 

@@ -124,7 +124,7 @@ class Misfits(Workload):
 
 
 class Crowd(Workload):
-    """Many short-lived threads, each with proxies of its own: lanes are borrowed and come back, handles grow."""
+    """Many short-lived threads, each with proxies of its own: call slots are borrowed and come back, handles grow."""
 
     def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._mother(client, luck, think_s)

@@ -28,11 +28,11 @@ class LockUse(Workload):
         me = object()
         while self.scene.busy():
             yield self.scene.thinks(luck, think_s)
-            manner, blocking = calls.ACQUIRE, True
+            policy, blocking = calls.ACQUIRE, True
             timeout = luck.choice((None, None, 0.01, 0.2))
             if luck.random() < 0.15:
-                manner, blocking, timeout = calls.TRY_ACQUIRE, False, None
-            outcome = yield Ask(lock, "acquire", (blocking, number), manner, timeout)
+                policy, blocking, timeout = calls.TRY_ACQUIRE, False, None
+            outcome = yield Ask(lock, "acquire", (blocking, number), policy, timeout)
             if outcome.how != "ok" or outcome.value is False:
                 assert outcome.how in {"ok", "interrupted"}, outcome
                 continue
@@ -75,15 +75,15 @@ class NestedUse(Workload):
         while self.scene.busy():
             yield self.scene.thinks(luck, think_s)
             blocking = luck.random() < 0.8
-            manner = calls.ACQUIRE if blocking else calls.TRY_ACQUIRE
+            policy = calls.ACQUIRE if blocking else calls.TRY_ACQUIRE
             timeout = luck.choice((None, 0.1)) if blocking else None
-            acquire = Ask(lock, "acquire", (blocking, number), manner, timeout)
+            acquire = Ask(lock, "acquire", (blocking, number), policy, timeout)
             outcome = yield acquire
             if outcome.how != "ok" or outcome.value is False:
                 continue
             self.scene.pass_the_word(luck, client, lock, "holder")
             depth = 1
-            nested = acquire._replace(manner=calls.REENTER if blocking else calls.TRY_REENTER)
+            nested = acquire._replace(policy=calls.REENTER if blocking else calls.TRY_REENTER)
             for _ in range(luck.choice((0, 0, 1, 2))):
                 if not lives(client, outcome):
                     break

@@ -41,11 +41,11 @@ class Shared(Workload):
             return (yield Ask(shared, "look", SIGHT, calls.READ))
         if luck.random() < 0.01:
             return (yield Ask(shared, "reset", (), calls.CALL))
-        name, values, manner = self._drawn(luck)
-        patience = luck.choice((0.05, 0.5, 3.0)) if manner.parks else None
-        return (yield Ask(shared, "call", (name, DATA.dumps(values)), manner, patience))
+        name, values, policy = self._drawn(luck)
+        patience = luck.choice((0.05, 0.5, 3.0)) if policy.parks else None
+        return (yield Ask(shared, "call", (name, DATA.dumps(values)), policy, patience))
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.Manner]:
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
         """A call: its method, the arguments, and whether it may wait."""
         raise NotImplementedError
 
@@ -60,7 +60,7 @@ class Storing(Shared):
         super().__init__(name, scene)
         self._items = 0
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.Manner]:
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
         self._items += 1
         drawn = luck.random()
         if drawn < 0.02:
@@ -76,5 +76,5 @@ class Sailing(Shared):
     versions = CREWS
     made_with = (2, 1.5)
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.Manner]:
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
         return luck.choice(("meet", "lease", "lease")), [], calls.CALL_GUARDED

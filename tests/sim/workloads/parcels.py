@@ -60,9 +60,9 @@ class Parcels(Workload):
             item = padded(luck, b"parcel %d.%d" % (number, len(self._put)))
             self._put.add(item)
             waits = way < 0.8
-            manner, patience = (calls.PUT, luck.choice((None, 0.2))) if waits else (calls.PUT_NOWAIT, None)
+            policy, patience = (calls.PUT, luck.choice((None, 0.2))) if waits else (calls.PUT_NOWAIT, None)
             arguments = (waits, item, luck.randrange(4) if self.kind == "PriorityQueue" else None, number)
-            outcome = yield Ask(queue, "put", arguments, manner, patience)
+            outcome = yield Ask(queue, "put", arguments, policy, patience)
             self._judge(outcome, "full", generation)
             self.scene.pass_the_word(luck, client, queue, "qsize", "state")
         yield from self._close()
@@ -86,8 +86,8 @@ class Parcels(Workload):
                 continue  # in peace nobody ends a queue that is followed by another so late
             generation, queue = self.generation, self._queue()
             waits = luck.random() < 0.9
-            manner, patience = (calls.GET, luck.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
-            outcome = yield Ask(queue, "get", (waits, number), manner, patience)
+            policy, patience = (calls.GET, luck.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
+            outcome = yield Ask(queue, "get", (waits, number), policy, patience)
             self._judge(outcome, "empty", generation)
             if outcome.how != "ok":
                 yield Sleep(0.05 if waits else 1.0)

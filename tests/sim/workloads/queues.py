@@ -51,8 +51,8 @@ class Goods(Workload):
             item = padded(luck, b"item %d" % self._made)
             self.unknown.add(item)
             waits = luck.random() < 0.8
-            manner, patience = (calls.PUT, luck.choice((None, 0.1))) if waits else (calls.PUT_NOWAIT, None)
-            outcome = yield Ask(queue, "put", (waits, item, None, number), manner, patience)
+            policy, patience = (calls.PUT, luck.choice((None, 0.1))) if waits else (calls.PUT_NOWAIT, None)
+            outcome = yield Ask(queue, "put", (waits, item, None, number), policy, patience)
             if outcome.how == "ok":
                 self.unknown.discard(item)
                 self.put.add(item)

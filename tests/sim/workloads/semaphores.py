@@ -39,9 +39,9 @@ class SemaphoreUse(Workload):
                 seen = yield Ask(semaphore, "value", (), calls.READ)
                 assert seen.how != "ok" or 0 <= seen.value <= LIMIT, seen
             waits = way < 0.8
-            manner = calls.ACQUIRE if waits else calls.TRY_ACQUIRE
+            policy = calls.ACQUIRE if waits else calls.TRY_ACQUIRE
             timeout = luck.choice((None, None, 0.05)) if waits else None
-            outcome = yield Ask(semaphore, "acquire", (waits, number), manner, timeout)
+            outcome = yield Ask(semaphore, "acquire", (waits, number), policy, timeout)
             if outcome.how != "ok" or outcome.value is not True:
                 continue
             self.inside.enter(me, client, outcome)

@@ -35,7 +35,7 @@ class Edit(NamedTuple):
 
 SMALL: Final = (
     Edit("segments.py", "ZEROING_SLICE_BYTES: Final = 256 * 1024", "ZEROING_SLICE_BYTES: Final = 5 * SECTOR"),
-    Edit("snapshots.py", "SYNC_SLICE_BYTES: Final = 1024 * 1024", "SYNC_SLICE_BYTES: Final = 700"),
+    Edit("snapshot_file.py", "SYNC_SLICE_BYTES: Final = 1024 * 1024", "SYNC_SLICE_BYTES: Final = 700"),
 )
 
 _HOME: Final = Path(replicas.storage.__file__).parent

@@ -67,13 +67,17 @@ PLANTED: Final = (
     _planted(
         "a batch is acknowledged without a sync",
         "crashes",
-        ("log.py", "self._file.write_durable(self._position, sectors)", "self._file.write(self._position, sectors)"),
+        (
+            "write_ahead_log.py",
+            "self._file.write_durable(self._position, sectors)",
+            "self._file.write(self._position, sectors)",
+        ),
     ),
     _planted(
         "a batch is synced before it is written",
         "crashes",
         (
-            "log.py",
+            "write_ahead_log.py",
             "self._file.write_durable(self._position, sectors)",
             "self._file.sync(); self._file.write(self._position, sectors)",
         ),
@@ -96,27 +100,29 @@ PLANTED: Final = (
             "            self._ready = True",
         ),
     ),
-    _planted("the identity is renamed before it is synced", "crashes", ("identity.py", "        aside.sync()\n", "")),
+    _planted(
+        "the identity is renamed before it is synced", "crashes", ("identity_file.py", "        aside.sync()\n", "")
+    ),
     _planted(
         "the identity's name is not synced",
         "crashes",
-        ("identity.py", "IDENTITY_NAME)\n    disk.sync()", "IDENTITY_NAME)"),
+        ("identity_file.py", "IDENTITY_NAME)\n    disk.sync()", "IDENTITY_NAME)"),
     ),
     _planted(
         "a snapshot is renamed before it is synced",
         "crashes",
-        ("snapshots.py", "        self._file.sync()\n        yield\n", "        yield\n"),
+        ("snapshot_file.py", "        self._file.sync()\n        yield\n", "        yield\n"),
     ),
     _planted(
         "a snapshot's name is not synced",
         "crashes",
-        ("snapshots.py", "SNAPSHOT_NAME)\n        self.disk.sync()", "SNAPSHOT_NAME)"),
+        ("snapshot_file.py", "SNAPSHOT_NAME)\n        self.disk.sync()", "SNAPSHOT_NAME)"),
     ),
     _planted(
         "segments are dropped before the snapshot is in place",
         "crashes",
         (
-            "snapshots.py",
+            "snapshot_file.py",
             (
                 "        self._snapshots.put_in_place(self._aside, header)\n        yield\n"
                 "        yield from self._snapshots.installed(header)"
@@ -131,7 +137,7 @@ PLANTED: Final = (
         "segments are dropped together, with no sync between",
         "crashes",
         (
-            "log.py",
+            "write_ahead_log.py",
             "            self._disk.remove(oldest.name)\n",
             "            self._disk.remove(oldest.name); return True\n",
         ),
@@ -139,7 +145,7 @@ PLANTED: Final = (
     _planted(
         "a segment is dropped that holds more than the snapshot",
         "crashes",
-        ("log.py", "self._segments[0].last_slot > slot", "self._segments[0].last_slot > slot + 2"),
+        ("write_ahead_log.py", "self._segments[0].last_slot > slot", "self._segments[0].last_slot > slot + 2"),
     ),
     _planted(
         "opening does not make the names durable that it found",
@@ -149,38 +155,38 @@ PLANTED: Final = (
     _planted(
         "opening does not make the batch durable that it found",
         "crashes",
-        ("mending.py", "    if sectors:\n        file.write_durable(position, sectors)\n", ""),
+        ("repair.py", "    if sectors:\n        file.write_durable(position, sectors)\n", ""),
     ),
     _planted(
         "mending drops the newest whole batch",
         "crashes",
-        ("mending.py", "_blank(file, state.position)", "_blank(file, position)"),
+        ("repair.py", "_blank(file, state.position)", "_blank(file, position)"),
     ),
-    _planted("mending leaves the torn tail", "crashes", ("mending.py", "    _blank(file, state.position)\n", "")),
+    _planted("mending leaves the torn tail", "crashes", ("repair.py", "    _blank(file, state.position)\n", "")),
     _planted(
         "mending does not sync its zeros",
         "crashes",
-        ("mending.py", "    if sectors:\n        file.sync()\n", ""),
+        ("repair.py", "    if sectors:\n        file.sync()\n", ""),
     ),
     _planted(
         "mending removes the segment that it stands in",
         "crashes",
-        ("mending.py", "        if later > index:", "        if later >= index and later > 1:"),
+        ("repair.py", "        if later > index:", "        if later >= index and later > 1:"),
     ),
     _planted(
         "mending takes a segment for new that holds something",
         "crashes",
-        ("mending.py", ' and not data.strip(b"\\0"):', ":"),
+        ("repair.py", ' and not data.strip(b"\\0"):', ":"),
     ),
     _planted(
         "mending zeroes only where the torn tail begins",
         "crashes",
-        ("mending.py", "    for at in sectors:", "    for at in sectors[:1]:"),
+        ("repair.py", "    for at in sectors:", "    for at in sectors[:1]:"),
     ),
     _planted(
         "the identity is written over itself",
         "crashes",
-        ("identity.py", 'IDENTITY_ASIDE: Final = "identity.new"', 'IDENTITY_ASIDE: Final = "identity"'),
+        ("identity_file.py", 'IDENTITY_ASIDE: Final = "identity.new"', 'IDENTITY_ASIDE: Final = "identity"'),
     ),
     _planted(
         "a received snapshot's promise hides that of the one before",
@@ -190,12 +196,12 @@ PLANTED: Final = (
     _planted(
         "an older snapshot replaces a newer one",
         "crashes",
-        ("snapshots.py", "if current is not None and current.slot >= header.slot:", "if False:"),
+        ("snapshot_file.py", "if current is not None and current.slot >= header.slot:", "if False:"),
     ),
     _planted(
         "a segment's last slot is that of its last batch",
         "crashes",
-        ("log.py", "max(segment.last_slot, last)", "last"),
+        ("write_ahead_log.py", "max(segment.last_slot, last)", "last"),
     ),
     _planted(
         "a segment's last slot is that of its last batch, when it is read again",
@@ -206,7 +212,7 @@ PLANTED: Final = (
         "the last segment is dropped, too",
         "crashes",
         (
-            "log.py",
+            "write_ahead_log.py",
             "len(self._segments) < 2 or self._segments[0].last_slot > slot",
             "not self._segments or self._segments[0].last_slot > slot",
         ),
@@ -233,7 +239,7 @@ PLANTED: Final = (
     _planted(
         "mending drops what can be saved of a doubtful batch",
         "rot",
-        ("mending.py", "for entry in lost.saved]", "for entry in lost.saved[1:]]"),
+        ("repair.py", "for entry in lost.saved]", "for entry in lost.saved[1:]]"),
     ),
     _planted(
         "a torn tail is taken for rot",
@@ -248,7 +254,7 @@ PLANTED: Final = (
         "the promise of older batches is forgotten",
         "crashes",
         (
-            "log.py",
+            "write_ahead_log.py",
             "            promised=promised,\n            chosen=chosen,",
             "            promised=promised if not pending else (0, 0),\n            chosen=chosen,",
         ),
@@ -262,7 +268,7 @@ PLANTED: Final = (
     _planted(
         "a snapshot that was damaged on its way is taken",
         "crashes",
-        ("snapshots.py", "        if self._received and header != self._header:", "        if False:"),
+        ("snapshot_file.py", "        if self._received and header != self._header:", "        if False:"),
     ),
     _planted(
         "rot is taken for a torn tail",
@@ -311,7 +317,7 @@ PLANTED: Final = (
         "a snapshot's contents are not checked",
         "rot",
         (
-            "snapshots.py",
+            "snapshot_file.py",
             "if checksum.digest() != header.checksum:\n            file.close()",
             "if False:\n            file.close()",
         ),
@@ -319,12 +325,12 @@ PLANTED: Final = (
     _planted(
         "a snapshot's header is not checked",
         "rot",
-        ("snapshots.py", "    if crc32(encoded) != crc:\n        return None\n", ""),
+        ("snapshot_file.py", "    if crc32(encoded) != crc:\n        return None\n", ""),
     ),
     _planted(
         "the identity is not checked",
         "rot",
-        ("identity.py", "len(payload) != length or crc32(payload) != crc", "len(payload) != length"),
+        ("identity_file.py", "len(payload) != length or crc32(payload) != crc", "len(payload) != length"),
     ),
     _planted(
         "after a failed sync it goes on", "failing", ("files.py", "        self._reason = self._reason or reason\n", "")
@@ -333,7 +339,7 @@ PLANTED: Final = (
         "a failed sync is tried again",
         "failing",
         (
-            "log.py",
+            "write_ahead_log.py",
             "        self._file.write_durable(self._position, sectors)\n",
             (
                 "        try:\n            self._file.write_durable(self._position, sectors)\n"

@@ -11,7 +11,7 @@ from concoord import clientproxy, connection
 from concoord.rendezvous import Call
 
 UNANSWERED_MAX: Final = 1000
-"""Of one proxy. The next call waits for an answer, so a fast loop cannot use up the lanes of its session."""
+"""Of one proxy. The next call waits for an answer, so a fast loop cannot use up the call slots of its session."""
 
 _unanswered: set[Future[Any]] = set()
 atexit.register(lambda: wait(_unanswered.copy()))

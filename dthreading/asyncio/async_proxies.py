@@ -1,0 +1,552 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What asyncio's locks and queues do when they are the group's.
+
+Each has the proxy that a thread would have, which knows its name and lifetime and is what is pickled; only the calls go
+another way (`connection.event_loops`). The methods here are put in front of those of `classes`.
+
+Whoever calls `acquire` or `get` is who has the take, though another task may run the coroutine, as under `wait_for`. So
+these two are plain functions that return one.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import threading
+import types
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
+
+from dthreading import queue
+from dthreading.asyncio.task_holds import Take, Takes, new_ticket, task_token
+from dthreading.connection import event_loops, runtime
+from dthreading.connection.notifier import logger
+from dthreading.errors import LockLost
+from dthreading.kinds import KINDS
+from dthreading.primitives import large_items
+from dthreading.primitives.permits_and_tasks import PARENTS
+from dthreading.primitives.process_records import record_of
+from dthreading.primitives.read_write_lock import without_last
+from dthreading.primitives.signals import CHANGE_IN_TURN
+from dthreading.primitives.simple_queue import read_item
+from dthreading.session import calls
+from dthreading.session.calls import Question
+from dthreading.wire.values import encode_item
+from dthreading.wire.vouchers import is_voucher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+    from dthreading.connection.event_loops import SentCall
+    from dthreading.connection.thread_ids import Ticket
+    from dthreading.primitives.naming import Name
+    from dthreading.session.calls import Answer, CallPolicy, Target
+
+__all__ = ["become", "proxy_for"]
+
+_ERRORS: Final[dict[type[Exception], type[Exception]]] = {
+    queue.Empty: asyncio.QueueEmpty,
+    queue.Full: asyncio.QueueFull,
+    queue.ShutDown: getattr(asyncio, "QueueShutDown", queue.ShutDown),
+    threading.BrokenBarrierError: asyncio.BrokenBarrierError,
+}
+"""What asyncio raises where `threading` and `queue` raise these."""
+
+_NOT_PICKLED: Final = frozenset({
+    *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
+    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_made", "_proxy_takes",
+})  # fmt: skip
+"""What an object has of this process. All else is a Condition's lock, or what a subclass has added."""
+
+
+@contextlib.contextmanager
+def _as_asyncio() -> Iterator[None]:
+    try:
+        yield
+    except tuple(_ERRORS) as error:
+        raise _ERRORS[type(error)] from None
+
+
+class Shared:
+    """What all have in common."""
+
+    _proxy: Any
+    _proxy_takes: tuple[Target, Takes] | None = None
+    _proxy_plain: ClassVar[type[Any]]
+    """The class that users know."""
+    _proxy_moved: ClassVar[type[Exception]]
+
+    @property
+    def name(self) -> str:
+        """The name under which the group knows it."""
+        return str(self._proxy.name)
+
+    @property
+    def _target(self) -> Target:
+        if not self._proxy._proxy_settled:
+            self._proxy._proxy_settle()
+        target: Target = self._proxy._proxy_target
+        return target
+
+    @property
+    def _takes(self) -> Takes:
+        target, known = self._target, self._proxy_takes
+        if known is None or known[0] is not target:  # between two tests a proxy is turned to a new object
+            known = self._proxy_takes = target, record_of(Takes, target)
+        return known[1]
+
+    def _question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
+        return Question(self._target, operation, arguments, policy)
+
+    def _read(self, operation: str) -> Any:
+        return event_loops.ask_now(self._question(operation, calls.READ)).value
+
+    def _change(self, operation: str, *arguments: Any) -> SentCall:
+        return event_loops.say(self._question(operation, calls.CHANGE, *arguments), self)
+
+    def _get_loop(self) -> NoReturn:
+        """Somebody is about to wait in asyncio's own code, where he was when the object moved."""
+        raise self._proxy_moved
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} object {self._proxy._proxy_place()}>"  # without a round trip
+
+    __str__ = __repr__
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        own = {name: value for name, value in vars(self).items() if name not in _NOT_PICKLED}
+        return _revive, (self._proxy_plain, self._proxy), own or None
+
+
+async def _ask_either(question: Question, older: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
+    """`question`; or `older` of a group below machine version 3, which has no such operation."""
+    with _as_asyncio():
+        try:
+            return await event_loops.ask(question, unheard)
+        except TypeError as error:
+            if question.operation not in str(error):
+                raise
+        return await event_loops.ask(older, unheard)
+
+
+class Entered(Shared):
+    """`async with`."""
+
+    if TYPE_CHECKING:
+
+        def release(self) -> SentCall | None: ...  # that of a subclass may return nothing
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if (released := self.release()) is not None:
+                await event_loops.wait_at_exit(released, kind)
+        except Exception:
+            if kind is None:
+                raise
+            if kind is not GeneratorExit:
+                logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
+
+
+class Lock(Entered):
+    """Its proxy is an RLock where it is a Condition's own, as for threads. To that each hold is another thread's."""
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._acquire(task_token(), new_ticket())
+
+    async def _acquire(self, task: int, ticket: Ticket) -> bool:
+        value, session = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._takes.note(Take(task, ticket, session, value if type(value) is int else value[0]))
+        return True
+
+    def release(self) -> SentCall:
+        hold = self._takes.latest(task_token())
+        if hold is None:
+            raise RuntimeError("Lock is not acquired.")
+        self._takes.forget(hold)
+        self._proxy._check_valid(hold)
+        return self._release(hold)
+
+    def _release(self, hold: Take) -> SentCall:
+        arguments = (hold.fence,) if self._target.kind == "Lock" else (hold.fence, hold.token)
+        return event_loops.say(Question(self._target, "release", arguments, calls.RELEASE, (), hold.session), self)
+
+    def locked(self) -> bool:
+        return bool(self._read("locked"))
+
+    @property
+    def fence(self) -> int | None:
+        hold = self._takes.latest(task_token())
+        if hold is None:
+            return None
+        self._proxy._check_valid(hold)
+        return hold.fence
+
+
+class Side(Entered):
+    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it."""
+
+    def __init__(self, lock: ReadWriteLock, *, writes: bool) -> None:
+        self._lock, self._proxy, self._writes = lock, lock._proxy, writes
+
+    async def __aenter__(self) -> None:
+        await self.acquire()
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        """Wait until it is ours. A task that holds only the reader is refused the writer, by RuntimeError."""
+        return self._acquire(task_token())
+
+    async def _acquire(self, task: int) -> bool:
+        question = self._proxy._enter(task, self._writes, waits=True)
+        try:
+            return question is None or bool(self._proxy._note(task, self._writes, await event_loops.ask(question)))
+        except TypeError as error:
+            self._proxy._explain(error)
+            raise
+
+    def release(self) -> SentCall:
+        """Go one level up, and give it back at the last. Returns at once, and can be awaited."""
+        task = task_token()
+        level, rest = without_last(self._proxy._levels_of(task), self._writes)
+        self._proxy._proxy_holds.note(task, rest)
+        self._proxy._check_valid(level)
+        question = Question(self._target, "release", (level.fence,), calls.RELEASE, (), level.session)
+        return event_loops.SentCall(question, None) if level in rest else event_loops.say(question, self)
+
+    def locked(self) -> bool:
+        """Whether anybody holds this side, in any process."""
+        return bool(self._read("state")[self._writes])
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token of this task's hold, as a thread has it."""
+        fence: int | None = self._proxy._fence_of(task_token(), self._writes)
+        return fence
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        return getattr, (self._lock, "writer" if self._writes else "reader")
+
+
+class ReadWriteLock(Shared):
+    """To its proxy each task is a thread."""
+
+    @property
+    def reader(self) -> Side:
+        return Side(self, writes=False)
+
+    @property
+    def writer(self) -> Side:
+        return Side(self, writes=True)
+
+
+class Condition(Entered):
+    """`wait` is one call, as for threads."""
+
+    _lock: Lock
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._lock.acquire()
+
+    def release(self) -> SentCall:
+        return self._lock.release()
+
+    def locked(self) -> bool:
+        return self._lock.locked()
+
+    @property
+    def fence(self) -> int | None:
+        return self._lock.fence
+
+    async def wait(self) -> bool:
+        hold, takes, lock = self._held("cannot wait on un-acquired lock"), self._lock._takes, self._lock._target
+        arguments = (lock, hold.token, hold.fence)
+        question = Question(self._target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
+        async_call = event_loops.AsyncCall(question, functools.partial(self._pass_on, hold))
+        takes.forget(hold)
+        try:
+            takes.note(hold._replace(fence=(await async_call.answer()).value[1]))
+        except asyncio.CancelledError:
+            with contextlib.suppress(Exception):  # the hold is lost, as its release will say
+                if (answer := await async_call.verdict()) is not None:
+                    hold = self._not_for_us(hold, answer)
+            takes.note(hold)
+            raise
+        except Exception:
+            takes.note(hold)  # it never began to wait; or the hold is lost, which is not to be forgotten
+            raise
+        except GeneratorExit:
+            # It is thrown away. The release that follows is to end no hold of another task's.
+            takes.note(Take(task_token(), hold.ticket, session=0))
+            raise
+        finally:
+            async_call.leave()
+        return True
+
+    def _not_for_us(self, hold: Take, answer: Answer) -> Take:
+        """The hold that a wait has ended with whose caller has given up. A notification goes to the next waiter."""
+        notified, fence = answer.value
+        hold = hold._replace(fence=fence)
+        if notified:
+            self._notify_under(hold, 1)
+        return hold
+
+    def _pass_on(self, hold: Take, answer: Answer) -> None:
+        """The waiter has gone for good, with its loop."""
+        self._lock._release(self._not_for_us(hold, answer))
+
+    def notify(self, n: int = 1) -> SentCall:
+        return self._notify_under(self._held("cannot notify on un-acquired lock"), max(0, n))
+
+    def notify_all(self) -> SentCall:
+        return self._notify_under(self._held("cannot notify on un-acquired lock"), -1)
+
+    def _notify_under(self, hold: Take, n: int) -> SentCall:
+        lock = self._lock._target
+        arguments = (lock, hold.token, n, hold.fence)
+        return event_loops.say(Question(self._target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self)
+
+    def _held(self, complaint: str) -> Take:
+        hold = self._lock._takes.latest(task_token())
+        if hold is None:
+            raise RuntimeError(complaint)
+        self._lock._proxy._check_valid(hold)
+        return hold
+
+
+class Semaphore(Entered):
+    """And BoundedSemaphore."""
+
+    def acquire(self) -> Coroutine[Any, Any, bool]:
+        return self._acquire(task_token(), new_ticket())
+
+    async def _acquire(self, task: int, ticket: Ticket) -> bool:
+        answer = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._takes.note(Take(task, ticket, answer.session))
+        return True
+
+    def release(self) -> SentCall:
+        task = task_token()
+        permit = self._takes.give_back(task)
+        if permit is not None:
+            return event_loops.say(self._question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
+        if task == self._takes.unwinding:
+            return self._change("release", 1, PARENTS)  # refused, unless things are counted
+        if self._target.kind == "Semaphore":
+            return self._change("release", 1)
+        return event_loops.say_now(self._question("release", calls.CHANGE, 1))  # it may be one too many
+
+    def locked(self) -> bool:
+        return not self._read("value")
+
+
+class Event(Shared):
+    """A flag."""
+
+    async def wait(self) -> bool:
+        ticket = new_ticket()
+        await event_loops.ask(self._question("wait", calls.WAIT_EVENT, ticket.token))
+        return True
+
+    def is_set(self) -> bool:
+        return bool(self._read("is_set"))
+
+    def set(self) -> SentCall:
+        return self._change("set")
+
+    def clear(self) -> SentCall:
+        return self._change("clear")
+
+
+class Barrier(Shared):
+    """A party that is cancelled is withdrawn. (An undo would break it, as the end of a process does.)"""
+
+    async def wait(self) -> int:
+        ticket = new_ticket()
+        meet = self._question("meet", calls.WAIT_BARRIER, ticket.token)
+        wait = self._question("wait", calls.WAIT_BARRIER, False, ticket.token)
+        answer = await _ask_either(meet, wait, unheard=lambda _: None)
+        return int(answer.value[0])
+
+    async def reset(self) -> None:
+        await event_loops.say(self._question("reset", CHANGE_IN_TURN), self)
+
+    async def abort(self) -> None:
+        await event_loops.say(self._question("abort", CHANGE_IN_TURN), self)
+
+    @property
+    def parties(self) -> int:
+        return int(self._proxy.parties)
+
+    @property
+    def n_waiting(self) -> int:
+        return int(self._read("state")[1])
+
+    @property
+    def broken(self) -> bool:
+        return bool(self._read("state")[2])
+
+
+class Queue(Shared):
+    """And LifoQueue and PriorityQueue."""
+
+    async def put(self, item: Any) -> None:
+        ticket = new_ticket()
+        body, priority = self._packed(item)
+        packed, parts = large_items.split(body)
+        with self._moving(packed):
+            try:
+                for part in parts:
+                    await event_loops.ask(self._question("add_part", calls.CALL, *part))
+            except TypeError:
+                raise large_items.too_large(body) from None
+            put = self._question("put", calls.PUT, True, packed, priority, ticket.token)
+            await _ask_either(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
+
+    def put_nowait(self, item: Any) -> None:
+        body, priority = self._packed(item)
+        with _as_asyncio():
+            packed = large_items.send(self._proxy, body)
+        with self._moving(packed):
+            event_loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, packed, priority))
+
+    @contextlib.contextmanager
+    def _moving(self, packed: bytes) -> Iterator[None]:
+        """That item is put or fetched. Of a large one nothing is left half way."""
+        try:
+            with _as_asyncio():
+                yield
+        except BaseException:
+            if is_voucher(packed):
+                event_loops.say(self._question("give_up", calls.CHANGE, packed), self)
+            raise
+
+    def _packed(self, item: Any) -> tuple[bytes, Any]:
+        return encode_item(item, self._proxy._serializer), self._proxy._priority(item)
+
+    def get(self) -> Coroutine[Any, Any, Any]:
+        return self._get_for(task_token(), new_ticket())
+
+    async def _get_for(self, task: int, ticket: Ticket) -> Any:
+        while True:
+            with _as_asyncio():
+                answer = await event_loops.ask(self._question("get", calls.GET, True, ticket.token))
+            body = await self._receive(answer.value) if is_voucher(answer.value) else answer.value
+            if body is not None:
+                return self._unpacked(task, ticket, answer._replace(value=body))
+
+    async def _receive(self, voucher: bytes) -> bytes | None:
+        """As `parcels.receive`. Its last word is not awaited: a task that is cancelled there would lose the item."""
+        parts: list[bytes] = []
+        with contextlib.suppress(LockLost), self._moving(voucher):
+            while (
+                part := (await event_loops.ask(self._question("part", calls.READ, voucher, len(parts)))).value
+            ) is not None:
+                parts.append(part)
+            if large_items.has_arrived(self._proxy, voucher):
+                return b"".join(parts)
+        return None
+
+    def get_nowait(self) -> Any:
+        ticket = new_ticket()
+        while True:
+            with _as_asyncio():
+                answer = event_loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
+            body = large_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
+            if body is not None:
+                return self._unpacked(task_token(), ticket, answer._replace(value=body))
+
+    def _unpacked(self, task: int, ticket: Ticket, answer: Answer) -> Any:
+        self._takes.note(Take(task, ticket, answer.session))
+        return read_item(self._proxy, answer.value, self._proxy._serializer)
+
+    def task_done(self) -> SentCall:
+        take = self._takes.give_back(task_token())
+        if take is None:
+            return event_loops.say_now(self._question("task_done", calls.CHANGE))  # it may be one too many
+        if not runtime.client().holds_are_valid(take.session):
+            raise LockLost(f"{self._target}: the item went back, or was lost, when session {take.session} ended")
+        return self._change("task_done", take.token, take.session)
+
+    async def join(self) -> None:
+        ticket = new_ticket()
+        await event_loops.ask(self._question("join", calls.JOIN, ticket.token))
+
+    def shutdown(self, immediate: bool = False) -> SentCall:
+        return self._change("shutdown", bool(immediate))
+
+    def qsize(self) -> int:
+        return int(self._read("qsize"))
+
+    def empty(self) -> bool:
+        return not self.qsize()
+
+    def full(self) -> bool:
+        size, maxsize, _, _ = self._read("state")
+        return bool(0 < maxsize <= size)
+
+    @property
+    def maxsize(self) -> int:
+        return int(self._read("state")[1])
+
+
+# --- how an object gets these methods -------------------------------------------------------------------------------
+
+_METHODS: Final[dict[str, type[Shared]]] = {
+    "Lock": Lock,
+    "RLock": Lock,
+    "ReadWriteLock": ReadWriteLock,
+    "Condition": Condition,
+    "Semaphore": Semaphore,
+    "BoundedSemaphore": Semaphore,
+    "Event": Event,
+    "Barrier": Barrier,
+    "Queue": Queue,
+    "LifoQueue": Queue,
+    "PriorityQueue": Queue,
+}
+"""Of each kind that coroutines have."""
+
+
+def proxy_for(kind: str, named: Name, *arguments: Any, **options: Any) -> Any:
+    """What a thread has that makes the object with these arguments."""
+    cls = KINDS[kind].load()
+    if kind == "Condition":  # whose constructor would name the lock, too
+        proxy = cls._proxy_called(named)
+        (proxy._lock,) = arguments
+    else:
+        proxy = cls(*arguments, name=kind, **options)
+        proxy._proxy_be(named, proxy._proxy_target.arguments)
+    return proxy
+
+
+def become(made: Any, proxy: Any) -> None:
+    """From here on it is the group's."""
+    cls: type = made._proxy_plain or type(made)
+    cls = _shared_class(cls)
+    made._proxy = proxy
+    made.__class__ = cls
+
+
+@functools.cache
+def _shared_class(cls: type[Any]) -> type[Any]:
+    """What objects of `cls` are when shared. A user's methods stay in front, so that `super()` leads here."""
+    ours: Any = next(base for base in cls.__mro__ if "_proxy_kind" in vars(base))
+    methods = _METHODS[ours._proxy_kind]
+    own = [name for name in ("_get", "_put") if getattr(cls, name, None) is not getattr(ours, name, None)]
+    if own:
+        raise TypeError(
+            f"{cls.__qualname__} has a {own[0]} of its own, and the items of a shared queue are kept by the servers:"
+            " override put, put_nowait, get and get_nowait instead"
+        )
+    body = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__doc__": cls.__doc__}
+    bases = (methods, cls) if cls is ours else (cls, _shared_class(ours))
+    known = {"_proxy_plain": cls, "_proxy_methods": methods}
+    return types.new_class(cls.__name__, bases, exec_body=lambda names: names.update(body, **known))
+
+
+def _revive(cls: Any, proxy: Any) -> Any:
+    made = cls.__new__(cls)
+    become(made, proxy)
+    return made

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The objects that a command means: all whose names contain a text, or the one of a name."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import socket
+from typing import Any
+
+from dthreading.commands.output import complain, harmless, nearest
+from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
+from dthreading.config import Settings
+from dthreading.projects import shown
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.module_names import readable
+
+__all__ = ["add_name", "described", "find_one", "have_done", "look", "meant", "refuse", "signature"]
+
+
+def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
+    """Add the arguments that say which object is meant."""
+    command.add_argument("name", nargs="?" if optional else None, metavar="NAME", help="its name, in full")
+    where = "its namespace or project, as `dthreading locks` shows it: needed where several have an object of that name"
+    command.add_argument("--namespace", "--project", metavar="TEXT", help=where)
+
+
+def find_one(
+    settings: Settings, arguments: argparse.Namespace, *, own: str | None = None
+) -> tuple[dict[str, Any], dict[str, Any]] | int:
+    """The status of the replica that was asked, and what it says of the object; or an exit code, and why was said.
+    `own`: the namespace or project that is meant where several have that name.
+    """
+    found = look(settings, arguments.name)
+    if found is None:
+        return 1
+    answer, listed = found
+    name, namespace = arguments.name, arguments.namespace
+    named = [known for known in listed if known["name"] == name]
+    objects = [known for known in named if namespace is None or namespace in {known["namespace"], known.get("project")}]
+    objects = [known for known in objects if _place(known) == own] or objects
+    if len(objects) == 1:
+        return answer, objects[0]
+    places = "; ".join(_place(known) or "''" for known in objects or named)
+    if objects:
+        why = (
+            f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant: {places}"
+        )
+    elif named:
+        why = f"there is no object of the name {name!r} in {namespace!r}, but in: {places}"
+    elif len(listed) == OBJECTS_LISTED_MAX:
+        why = f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs not look"
+    else:
+        hint = meant(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
+        why = f"there is no object of the name {name!r}{hint}"
+    return refuse(why)
+
+
+def meant(settings: Settings, server: str, name: str) -> str:
+    """`nearest`, of the objects there. Not all of them may fit an answer; but one slip leaves half of a name right."""
+    half = len(name) // 2
+    answers = [ask_one(settings, server, "locks", part) for part in {"", name[:half], name[half:]}]
+    return nearest(name, (known["name"] for listed in answers if not isinstance(listed, str) for known in listed))
+
+
+def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
+    """The status of the replica that knows best, and the objects whose name contains `part`. None: no replica answers,
+    which was said.
+    """
+    found = best_answer(settings, "locks", part)
+    if found is not None and settings.embedded:
+        for known in found[1]:
+            known["project"] = shown(known["namespace"])
+    return found
+
+
+def refuse(why: str) -> int:
+    """Says why nothing is done; the exit code."""
+    complain(f"dthreading: {harmless(why)}")
+    return 2
+
+
+def have_done(settings: Settings, server: str, done: str, order: str, *about: object, undone: str) -> int:
+    """Tells one replica to do it; the exit code, and why it is not 0 was said.
+
+    Args:
+        settings: how it is reached.
+        server: the replica.
+        done: in a word, what is to become of the object.
+        order: the question that makes it so.
+        about: its arguments.
+        undone: what the answer means that there was nothing to do.
+
+    """
+    answer = ask_one(settings, server, order, *about)
+    if isinstance(answer, Refusal):
+        complain(f"dthreading: {failure(server, answer)}")
+        return 1
+    if isinstance(answer, str):
+        complain(f"dthreading: {server} did not say whether it is {done}: {answer}")
+        return 1
+    return 0 if answer else refuse(undone)
+
+
+def signature() -> str:
+    """Who uses force, for the replicas' logs."""
+    import getpass  # noqa: PLC0415 - brings much
+
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # a user without a name, as in containers
+        user = f"user {os.getuid()}"
+    return readable(f"{user} on {socket.gethostname()}")[:200]
+
+
+def described(known: dict[str, Any]) -> str:
+    """The object, for people."""
+    place = _place(known)
+    return harmless(f"{known['kind']} {known['name']!r}" + (f" of {place}" if place else ""))
+
+
+def _place(known: dict[str, Any]) -> str:
+    """As `dthreading locks` shows it."""
+    return str(known.get("project", known["namespace"]))

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process's part in finding deadlocks: it says what its holders wait for when a replica asks, and does what the
+user wants when it hears of one. All of it is the service thread's, and nothing is noted for it when a call is made.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from dthreading import config
+from dthreading.connection import long_waits, thread_ids
+from dthreading.connection.notifier import logger
+from dthreading.errors import Deadlock
+from dthreading.session.calls import ACQUIRE, JOIN
+from dthreading.wire.limits import PLACES_SHOWN, PROBED_MAX
+from dthreading.wire.messages import Wait, Waits
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from types import FrameType
+
+    from dthreading.session import ClientSession, PendingCall
+    from dthreading.wire.messages import Deadlocked, Probe
+
+__all__ = ["answer", "hear", "takers"]
+
+takers: Final[list[Callable[[str, str, int], dict[int, int]]]] = []
+"""Those who keep record of permits and tasks. Given a namespace, a name and a session: who has how many there."""
+
+
+def answer(probe: Probe, session: ClientSession) -> Waits:
+    """Which of those threads and tasks cannot go on, and why."""
+    asked = [*probe.threads, *(thread for _, thread, _ in _takers(probe, session))]
+    innermost = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - as in `thread_ids`
+    timed: dict[object, set[int]] = {}
+    waits = [wait for thread in dict.fromkeys(asked) for wait in _waits(thread, session, innermost, timed)][:PROBED_MAX]
+    waiting = {wait.thread for wait in waits}
+    # Once more: one may have given back what it had just before it came to wait.
+    still = [taker for taker in _takers(probe, session) if taker[1] in waiting] if waits else []
+    return Waits(session.id, tuple(waits), tuple(still[:PROBED_MAX]))
+
+
+def _takers(probe: Probe, session: ClientSession) -> Iterator[tuple[int, int, int]]:
+    for number, namespace, name in probe.objects:
+        for record in takers:
+            yield from ((number, *taker) for taker in record(namespace, name, session.id).items())
+
+
+def _waits(
+    thread: int, session: ClientSession, innermost: dict[int, FrameType], timed: dict[object, set[int]]
+) -> Iterator[Wait]:
+    task = thread_ids.task_of(thread)
+    calls: list[tuple[PendingCall, list[FrameType], bool]] = []
+    if (blocked := long_waits.endless.get(thread if task is None else task.get_loop())) is not None:
+        call, caller = blocked
+        if not thread_ids.is_errand(frames := list(thread_ids.frames_of(caller, innermost))):
+            calls.append((call, frames, task is None))
+    if task is not None:
+        from dthreading.connection.task_waits import endless_calls  # noqa: PLC0415 - it loads asyncio, as this program has
+
+        calls += [(call, frames, True) for call, frames in endless_calls(task, timed)]
+    for call, frames, is_own in calls:
+        if call.session is session and call.call_slot is not None and not call.settled and not call.abandoned:
+            raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)
+            may_signal = is_own and not thread_ids.is_entering(frames)
+            yield Wait(
+                thread, call.call_slot.index, call.number, may_signal, raises, thread_ids.places(frames)[:PLACES_SHOWN]
+            )
+
+
+def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
+    """Not while a Condition, ours or `threading`'s, takes its lock back: the `with` around it will release that."""
+    return call.policy in {ACQUIRE, JOIN} and all(frame.f_code.co_name != "_acquire_restore" for frame in frames)
+
+
+def hear(word: Deadlocked, session: ClientSession) -> None:
+    """Warns once, whichever replicas say it, and ends the call that is to raise."""
+    calls = [call for call_slot, number in word.calls if (call := session.waiting(call_slot, number)) is not None]
+    if len(calls) < len(word.calls):
+        return  # it is over
+    if not all(call.is_deadlocked for call in calls):
+        logger.warning("deadlock: %s", word.text)
+    for call, named in zip(calls, word.calls, strict=True):
+        call.is_deadlocked = True
+        if named in word.raising:
+            session.fail(call, Deadlock(word.text))

@@ -1,0 +1,406 @@
+# SPDX-License-Identifier: Apache-2.0
+"""From no connection to one on which the group has taken the session up, again and again. The only user of `Link`.
+
+It decides nothing about calls: what comes from a replica about the session goes to the session. One connection at a
+time is dialed or in use; a former one whose write end a thread still holds waits in a corner until it can be closed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from dthreading.connection import deadlock_reports
+from dthreading.connection.link import LAST_S, Link
+from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import monotonic, sleep
+from dthreading.connection.thread_ids import stands
+from dthreading.errors import (
+    DThreadingError,
+    GroupUnreachable,
+    LimitExceeded,
+    NotAllowed,
+    NotAuthenticated,
+    ProtocolError,
+    WrongGroup,
+)
+from dthreading.session import ClientSession, State
+from dthreading.wire import dead_peers
+from dthreading.wire import messages as wire
+from dthreading.wire.auth import Relayed
+from dthreading.wire.codec import encode
+from dthreading.wire.framing import frame
+from dthreading.wire.group_ids import descends
+from dthreading.wire.lazy_import import loading
+from dthreading.wire.platforms import POLLIN, POLLOUT
+from dthreading.wire.processes import fresh_nonce
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading.connection.discovery import Finder
+    from dthreading.connection.resolve import Endpoint
+    from dthreading.wire.identity import Identity
+
+__all__ = ["Dialer"]
+
+ATTEMPT_S_MAX: Final = 2.0
+"""How long one replica may take from connect() to "your session is taken up" before the next is tried."""
+
+ATTEMPT_S_MIN: Final = 0.25
+"""The same for the shortest leases; otherwise a sixth of the lease, so that several replicas are tried within it."""
+
+ATTEMPT_S_FAR: Final = 10.0
+"""The most that a replica on another machine gets if it takes the connection and is late: it is far away, or busy."""
+
+GRAVE_S: Final = 60.0
+"""After this the descriptor of a connection whose writer never came back is closed all the same."""
+
+STUCK_S: Final = 1.0
+"""When a thread has been in the middle of one write for so long, it will not come back: we reconnect. (A hundred busy
+threads may keep one from the interpreter for half of that.)"""
+
+
+def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
+    """A connection of the kind that is spoken there."""
+    if not endpoint.encrypted:
+        return Link(endpoint, identity)
+    with loading():
+        from dthreading.connection.secure_link import SecureLink  # noqa: PLC0415 - brings `ssl`, which takes long
+
+    return SecureLink(endpoint, identity)
+
+
+class Dialer:
+    """The connection to the group. All methods belong to the service thread; `link` may be read by any.
+
+    Args:
+        finder: says where to dial, and when.
+        lease: that is asked for, in seconds.
+        connect: makes a connection of what the finder says.
+        fresh: what no session was called before.
+
+    """
+
+    def __init__(
+        self,
+        finder: Finder,
+        lease: float,
+        *,
+        connect: Callable[..., Link] | None = None,
+        fresh: Callable[[], bytes] = fresh_nonce,
+    ) -> None:
+        self.recalled: set[int] = set()
+        """Kept locks that the group wants back, until the service thread has seen to them."""
+        self.link: Link | None = None
+        """The connection on which the session is taken up."""
+        self.trouble: DThreadingError | None = None
+        """Why there is none, as far as is known."""
+        self.cluster = ""
+        """The id of the group, once a replica has told it."""
+        self._finder = finder
+        self._route = finder.route
+        self._connect = connect or _connect
+        self._fresh = fresh
+        self._dialing: Link | None = None
+        self._held_up: tuple[Link, int, float] | None = None
+        """A connection that another thread is writing to, how many writes there were, and since when."""
+        self._announced: ClientSession | None = None
+        """The session that the present connection is for, from the end of the handshake on."""
+        self._said: set[str] = set()
+        """What was logged since the last success."""
+        self._sessions: set[int] = set()
+        """The ids of all sessions so far."""
+        self._give_up_at = 0.0
+        self._look_at = float("inf")
+        """When to look whether the other machine is there."""
+        self._attempt_s = self._attempt_s_near = max(ATTEMPT_S_MIN, min(lease / 6, ATTEMPT_S_MAX))
+        self._graves: deque[tuple[float, Link]] = deque()
+
+    @property
+    def current(self) -> Link | None:
+        """The connection in use, or the one that is being made."""
+        return self.link if self.link is not None else self._dialing
+
+    def next_at(self, session: ClientSession | None) -> float:
+        """When `tend` is due."""
+        due = float("inf")
+        if self._dialing is not None or (
+            self.link is not None and session is not None and session.state is State.JEOPARDY
+        ):
+            due = self._give_up_at
+        elif self.link is None and session is not None and not session.over:
+            due = self._finder.dial_at()
+        due = min(due, self._look_at)
+        return due if self._held_up is None else min(due, self._held_up[2] + STUCK_S)
+
+    def tend(self, session: ClientSession | None, now: float) -> None:
+        """Gives up what is of no more use, and dials where there is something to say."""
+        link = self.current
+        if link is not None:
+            self._look_after(link, session, now)
+        self._bury(now)
+        if self.current is None and session is not None and not session.over and now >= self._finder.dial_at():
+            self._dial(session, now)
+        self._look_at = float("inf")
+        if self.link is not None and self.link.watched:
+            self._look_at = now + (dead_peers.LOOK_S if session is not None and session.lent() else dead_peers.PROBE_S)
+
+    def serve(self, session: ClientSession | None, events: int, clock: Callable[[], float]) -> bool:
+        """The connection's socket has something for us, or room. True: answers came and nothing else."""
+        link = self.current
+        if link is None:
+            return False
+        if events & POLLOUT and link.wants_to_write:
+            link.writable()
+        if not events & ~POLLOUT or link.broken is not None:
+            return False
+        if not link.role.ours:
+            link.broken = f"the connection to {link.name} has ended"
+            return False
+        return self._take_in(link, session, clock, receive=True) and events == POLLIN
+
+    def catch_up(self, session: ClientSession | None, clock: Callable[[], float]) -> None:
+        """Takes in what calling threads have read that is not for them."""
+        link = self.link
+        if link is not None and link.broken is None and (link.inbox or link.spoiled):
+            link.catching_up = True
+            try:
+                self._take_in(link, session, clock, receive=False)
+            finally:
+                link.catching_up = False
+
+    def _take_in(self, link: Link, session: ClientSession | None, clock: Callable[[], float], *, receive: bool) -> bool:
+        """True: answers came and nothing else, on the connection in use, which goes on."""
+        try:
+            messages = link.read(receive=receive)
+        except DThreadingError as error:
+            if isinstance(error, ProtocolError) and link.name not in str(error):
+                error = ProtocolError(f"{link.name} is no replica of ours: {error}")
+            self._refused(link, session, error)
+            return False
+        now = clock()
+        if link is self._dialing and link.welcome is not None and self._announced is None:
+            self._welcomed(link, session, now)
+        answers = link is self.link
+        try:
+            for message in messages:
+                if type(message) is wire.Reply and session is not None:
+                    session.step(message, now)
+                else:
+                    answers = False
+                    self._step(link, session, message, now)
+        except ProtocolError as error:
+            self._refused(link, session, error)
+        if link is self._dialing and session is not None and session.ready and link.broken is None:
+            self._finder.succeeded()
+            self.trouble = None
+            self._said.clear()
+            self._sessions.add(session.id)
+            self._dialing = None
+            if link.watched:
+                took_s = now - self._give_up_at + self._attempt_s
+                self._attempt_s = max(self._attempt_s_near, min(2 * took_s, ATTEMPT_S_FAR))
+            # A session that comes here in jeopardy is given time for a keepalive.
+            self._give_up_at = now + self._attempt_s
+            # From here on any thread writes there.
+            self.link = link
+            if not self.cluster and link.welcome is not None:
+                self.cluster = link.welcome.cluster
+        return answers and link.broken is None and not link.unsent and session is not None and not session.over
+
+    def flush(self, clock: Callable[[], float]) -> None:
+        """Writes what waits, or watches whoever is writing: a thread may never come back from there."""
+        link = self.current
+        if link is None or link.flush():
+            self._held_up = None
+            return
+        now = clock()
+        held_up = self._held_up
+        if held_up is None or held_up[0] is not link or held_up[1] != link.written:
+            self._held_up = (link, link.written, now)
+        elif now - held_up[2] >= STUCK_S:
+            link.broken = link.broken or "a thread did not come back from a write"
+
+    def drop(self, session: ClientSession | None, now: float, why: str, *, failed: bool = True) -> None:
+        """Gives the present connection up."""
+        link = self.current
+        if link is None:
+            return
+        logger.debug("the connection to %s ended: %s", link.name, why)
+        was_used = self.link is not None
+        self.link = self._dialing = self._held_up = None
+        if session is not None:
+            session.disconnected()
+        if failed and not isinstance(self.trouble, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup):
+            self.trouble = GroupUnreachable(why)
+        if not link.close():
+            self._graves.append((now + GRAVE_S, link))
+        if was_used:
+            self._route.lost(now)
+        if failed:
+            self._failed(session, now)
+
+    def close(self, *, forked: bool = False) -> None:
+        """Closes every descriptor. `forked`: they are the parent's as well, who goes on with them."""
+        for link in (self.link, self._dialing, *(link for _, link in self._graves)):
+            if link is not None and (forked or not self._closed_in_time(link)):
+                link.close(at_once=True)
+        self.link = self._dialing = None
+
+    @staticmethod
+    def _closed_in_time(link: Link) -> bool:
+        """Whoever is still at work there hears of its end, and is given a moment to come back."""
+        until = monotonic() + LAST_S
+        while not link.close():
+            if monotonic() >= until:
+                return False
+            sleep(LAST_S / 100)
+        return True
+
+    def _look_after(self, link: Link, session: ClientSession | None, now: float) -> None:
+        if session is None or session.over:
+            link.flush_last()
+            self.drop(session, now, "its session is over", failed=False)
+        elif link.broken is not None:
+            self.drop(session, now, link.broken)
+        elif link.welcome is not None and session is not self._announced:
+            # A call has asked for the next session already, and nobody would say Open for that one here.
+            link.flush_last()
+            self.drop(session, now, "its session was over", failed=False)
+        elif link is self._dialing:
+            if now >= self._give_up_at:
+                why = f"{link.name} did not answer within {self._attempt_s:.3g} s"
+                if link.watched:
+                    self._attempt_s = min(2 * self._attempt_s, ATTEMPT_S_FAR)
+                self.drop(session, now, why)
+        elif link.watched and dead_peers.is_silent(link.socket):
+            self.drop(session, now, f"the machine of {link.name} gives no sign of life")
+        elif session.state is State.JEOPARDY and now >= self._give_up_at:
+            self.drop(session, now, f"{link.name} has acknowledged no keepalive for half a lease")
+        elif self._route.should_move(self._finder.name, link.peer, now):
+            self.drop(session, now, "moving to the leader", failed=False)
+
+    def _step(self, link: Link, session: ClientSession | None, message: wire.Message, now: float) -> None:
+        match message:
+            case wire.Leader(address=address):
+                self._route.leads(address)
+            case wire.Servers(addresses=addresses):
+                self._route.told(addresses)
+            case wire.MoveOn(reason=reason):
+                link.broken = f"{link.name} sends its clients on: {reason}"
+            case wire.Recall(token=token):
+                self.recalled.add(token)
+            case wire.Where():
+                link.outbox.append(frame(encode(stands(message))))
+            case wire.Probe() if session is not None and session.ready:
+                link.outbox.append(frame(encode(deadlock_reports.answer(message, session))))
+            case wire.Deadlocked() if session is not None and session.id == message.session:
+                deadlock_reports.hear(message, session)
+            case wire.Opened(nonce=nonce, session=given) if (
+                session is not None and not session.id and nonce == session.opening.nonce and given in self._sessions
+            ):
+                # A restored group gives ids again that were given after its backup. What this process has on record
+                # under that one would pass for held.
+                session.opening.nonce = b""
+                link.outbox.append(frame(encode(wire.Close(given))))
+                link.flush_last()
+                link.broken = f"{link.name} has given the id of a former session"
+            case _ if session is not None:
+                session.step(message, now)
+
+    def _dial(self, session: ClientSession, now: float) -> None:
+        try:
+            found = self._finder.next(now)
+            if found is None:
+                return
+            self._announced = None
+            self._give_up_at = now + self._attempt_s
+            self._dialing = self._connect(*found)
+        except DThreadingError as error:
+            self._trouble(session, error)
+            self._failed(session, now)
+        except Exception as error:  # noqa: BLE001 - in a test that allows no network it may be anything
+            what = error.strerror if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
+            why = f"connecting to {self._finder.name} failed: {what}{self._finder.hint}"
+            self._trouble(session, GroupUnreachable(why))
+            self._failed(session, now)
+
+    def _failed(self, session: ClientSession | None, now: float) -> None:
+        try:
+            self._finder.failed(now)
+        except DThreadingError as error:
+            self._trouble(session, error)
+            if session is not None:
+                session.refuse(error)
+
+    def _welcomed(self, link: Link, session: ClientSession | None, now: float) -> None:
+        assert link.welcome is not None
+        cluster = link.welcome.cluster
+        if cluster and cluster != self.cluster:
+            if self.cluster and not descends(cluster, self.cluster):
+                why = f"{link.name} belongs to the group {cluster}, this process to {self.cluster}"
+                self._refused(link, session, WrongGroup(why))
+                return
+            if self._finder.doubts(link.welcome, now):
+                self.drop(session, now, "other servers are asked for their group first", failed=False)
+                return
+            if self.cluster:
+                self._follow(cluster, session, now)
+        if cluster or not self.cluster:  # one that has lost its disk knows no members
+            self._route.told(link.welcome.servers)
+        self._route.leads(link.welcome.leader)
+        if self._route.at_first and self._route.should_move(self._finder.name, link.peer, now):
+            # Whoever opened the session here would take it there at once. (Two replicas may each name the other.)
+            self.drop(session, now, "the leader is elsewhere", failed=False)
+            return
+        if session is not None and not session.over:
+            self._announced = session
+            session.connected(link.outbox, self._fresh(), now)
+            link.flush()
+
+    def _follow(self, cluster: str, session: ClientSession | None, now: float) -> None:
+        """Our group was given up for this one, which may know less than we were told: no session goes on there."""
+        logger.warning("the group %s was restored as %s, with which this process goes on", self.cluster, cluster)
+        self.cluster = cluster
+        if session is not None and session.id:
+            session.step(wire.Ended(session.id), now)
+
+    def _refused(self, link: Link, session: ClientSession | None, error: DThreadingError) -> None:
+        """The other end is not what we look for, or does not speak our language."""
+        link.broken = str(error)
+        if isinstance(error, Relayed) and not link.encrypted:
+            self._finder.encrypt()
+            return
+        answers = session is self._announced and isinstance(error, NotAllowed | WrongGroup)
+        if session is not None and answers and session.opening.refused():
+            return
+        line = str(error) if link.name in str(error) else f"{link.name}: {error}"
+        if line not in self._said:  # which is tried again and again, until somebody mends it
+            self._said.add(line)
+            logger.warning("%s", line)
+        if isinstance(error, ProtocolError) and link.welcome is not None:
+            return
+        self._trouble(session, error)
+
+    def _trouble(self, session: ClientSession | None, error: DThreadingError) -> None:
+        """What waiting cannot mend is told to those who wait, unless there is a session to save."""
+        self.trouble = error
+        if isinstance(error, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
+            hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
+            if hopeless and session is not None:
+                session.refuse(error)
+
+    def _may_be_a_stranger(self, error: DThreadingError) -> bool:
+        """Whether that refusal may say more of the address than of us. Another secret where we have just begun is
+        ours that is wrong; not so once it has worked, or where somebody has only begun to listen.
+        """
+        if isinstance(error, NotAuthenticated):
+            return bool(self.cluster) or self._route.was_away(self._finder.name)
+        return isinstance(error, ProtocolError) or (isinstance(error, WrongGroup) and bool(self.cluster))
+
+    def _bury(self, now: float) -> None:
+        for _ in range(len(self._graves)):
+            until, link = self._graves.popleft()
+            if not link.close(at_once=now >= until):
+                self._graves.append((until, link))

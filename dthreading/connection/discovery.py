@@ -1,0 +1,217 @@
+# SPDX-License-Identifier: Apache-2.0
+"""From the settings to an endpoint to dial: looks names up in a thread of its own, and starts the embedded group.
+
+Nothing here blocks its caller, which is the thread that keeps the lease alive. What a name meant is used once: a name
+is looked up anew for each dial, so an address that has moved is never dialed for ever. While a name server hangs the
+other servers are tried; what it says in the end is used when its name's turn comes again.
+
+The name of a whole group is looked up beside that: with the first dial after each connection, wherever that goes, and
+when its records have had their time. So a program finds the present members when all whom it knew are gone, even while
+no name server answers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from dthreading.connection import embedded, embedded_start, resolve
+from dthreading.connection.client_credentials import read_identity, read_spare, wants_certificate
+from dthreading.connection.group_check import GroupCheck
+from dthreading.connection.os_calls import run_beside
+from dthreading.connection.server_rotation import Route
+from dthreading.errors import DThreadingError, GroupUnreachable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading.config import Settings
+    from dthreading.connection.resolve import Endpoint
+    from dthreading.wire.identity import Identity
+    from dthreading.wire.messages import Welcome
+
+__all__ = ["Finder"]
+
+NEVER: Final = float("inf")
+
+LOOK_UP_S: Final = 2.0
+"""How long one look-up keeps the other servers waiting: as long as a replica that does not answer (see `dialer`)."""
+
+LOOK_AGAIN_S_MIN: Final = 10.0
+"""How long what was found of a group's name is good at least, while there is a connection: some records may not be
+remembered at all."""
+
+LOOK_AGAIN_S: Final = 60.0
+"""The same where no name server says how long, and after it could not be asked."""
+
+_Found: TypeAlias = "deque[list[Endpoint] | DThreadingError]"
+"""Takes the one outcome of a look-up."""
+
+
+class Finder:
+    """The ways to the group.
+
+    Args:
+        settings: the servers, or the embedded group, and the secret.
+        luck: numbers in [0, 1).
+        wake: called from another thread when a look-up has ended.
+
+    """
+
+    def __init__(self, settings: Settings, luck: Callable[[], float], wake: Callable[[], None]) -> None:
+        self._settings = settings
+        self._wake = wake
+        self._starter = embedded_start.Starter() if settings.embedded else None
+        self.route = Route(settings.servers or (embedded.server_name(),), luck)
+        self.name = ""
+        """The server that was tried last."""
+        self._one_group = GroupCheck(settings, wake)
+        self._looking_up = ""
+        self._give_up_at = 0.0
+        self._running: dict[str, _Found] = {}
+        """Look-ups by name, also those that were given up for now."""
+        self._look_at = {server: 0.0 for server in settings.servers if ":" not in server}
+        """When to look again for each group's name."""
+        self._hosts: dict[str, str] = {}
+        """By address, the name that it was found under, which its certificate has."""
+        self._relayed: set[str] = set()
+        """Servers that something stands before. Once known, for ever: nobody gets us back to a plain connection."""
+
+    def dial_at(self) -> float:
+        """When `next` is due. The end of a look-up wakes the caller as well."""
+        if self._looking_up and not self._running[self._looking_up]:
+            return self._give_up_at
+        if self._one_group.asks:
+            return self._one_group.until
+        return self.route.dial_at
+
+    def next(self, now: float) -> tuple[Endpoint, Identity | None] | None:
+        """Where to dial now, and what to prove there; None: not known yet.
+
+        Raises:
+            GroupUnreachable: the name means nothing, or others may enter the folder of the embedded group.
+            NotAuthenticated: there is no secret that could be used.
+            WrongGroup: the servers belong to different groups.
+
+        """
+        self._one_group.check()
+        if self._looking_up:
+            endpoint = self._looked_up(now)
+        else:
+            if self.route.begins:
+                self._look_at = dict.fromkeys(self._look_at, now)
+            self.look_again(now)
+            self.name = self.route.next(now)
+            if self._starter is not None:
+                embedded.guard(self.name)
+            endpoint = resolve.numeric(self.name)
+            if endpoint is None:
+                self._look_up(self.name, now)
+        if endpoint is None:
+            return None
+        if not endpoint.guarded:
+            return endpoint, read_spare(self._settings)
+        identity = read_identity(self._settings)
+        host = self._hosts.get(endpoint.name, endpoint.host)
+        sealed = self.name in self._relayed or wants_certificate(identity)
+        return endpoint._replace(sealed=sealed, host=host), identity
+
+    def doubts(self, welcome: Welcome, now: float) -> bool:
+        """Whether the server that `next` gave is not to be used before others have told which group they belong to."""
+        return self._one_group.doubts(self.name, welcome, self.route.members, now)
+
+    def encrypt(self) -> None:
+        """Something stands before the server that `next` gave: from now on the connection to it is encrypted."""
+        self._relayed.add(self.name)
+
+    def failed(self, now: float) -> None:
+        """The server that `next` gave could not be reached, or does not serve.
+
+        Raises:
+            GroupUnreachable: the embedded group cannot be started; the sentence says why.
+
+        """
+        self.route.failed(self.name, now)
+        if self._starter is not None:
+            self._starter.ensure(now)
+            self.route.dial_at = now + embedded_start.RETRY_S
+
+    @property
+    def hint(self) -> str:
+        """What is known of why nobody listens; empty, or ends a sentence."""
+        return self._starter.hint if self._starter is not None else ""
+
+    def succeeded(self) -> None:
+        """The group has taken our session up there."""
+        self.route.succeeded(self.name)
+        self._one_group.forget()
+        if self._starter is not None:
+            self._starter.found()
+
+    def look_again(self, now: float) -> float:
+        """Asks for the names of groups that are due, and takes in what was found of them. When to do so again; the end
+        of a look-up wakes the caller as well.
+        """
+        if not self._look_at:
+            return NEVER
+        for name, look_at in self._look_at.items():
+            if name == self._looking_up:
+                continue  # which `next` waits for
+            if self._running.get(name):
+                found = self._take(name, now)
+                if not isinstance(found, DThreadingError):
+                    self.route.found([endpoint.name for endpoint in found])
+            elif now >= look_at and name not in self._running:
+                try:
+                    self._start(name)
+                except GroupUnreachable:
+                    self._look_at[name] = now + LOOK_AGAIN_S
+        return min((at for name, at in self._look_at.items() if name not in self._running), default=NEVER)
+
+    def _take(self, name: str, now: float) -> list[Endpoint] | DThreadingError:
+        """What a look-up that has ended has found."""
+        found = self._running.pop(name).popleft()
+        lives_s = 0.0
+        if not isinstance(found, DThreadingError):
+            self._hosts.update({endpoint.name: endpoint.host for endpoint in found})
+            lives_s = min(endpoint.lives_s for endpoint in found)
+        if name in self._look_at:
+            self._look_at[name] = now + (max(lives_s, LOOK_AGAIN_S_MIN) if lives_s else LOOK_AGAIN_S)
+        return found
+
+    def _look_up(self, name: str, now: float) -> None:
+        if name not in self._running:
+            self._start(name)
+        self._looking_up = name
+        self._give_up_at = now + LOOK_UP_S
+
+    def _start(self, name: str) -> None:
+        found: _Found = deque()
+        try:
+            run_beside(self._ask, name, found)
+        except RuntimeError as error:  # too many threads
+            raise GroupUnreachable(f"looking up {name} failed: {error}") from None
+        self._running[name] = found
+
+    def _ask(self, name: str, found: _Found) -> None:
+        try:
+            found.append(resolve.endpoints(name))
+        except DThreadingError as error:
+            found.append(error)
+        except Exception as error:  # noqa: BLE001 - whatever a resolver raises, the name was of no use
+            found.append(GroupUnreachable(f"looking up {name} failed: {error}"))
+        self._wake()
+
+    def _looked_up(self, now: float) -> Endpoint | None:
+        name = self._looking_up
+        if not self._running[name]:
+            if now >= self._give_up_at:
+                self._looking_up = ""
+                raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
+            return None
+        self._looking_up = ""
+        found = self._take(name, now)
+        if isinstance(found, DThreadingError):
+            raise found
+        self.route.found([endpoint.name for endpoint in found[1:]])
+        return found[0]

@@ -1,0 +1,191 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How the embedded local group is started, by the first process that needs it. It runs as
+
+    python -m replicas.cli --embedded DIRECTORY
+
+but so that it finds both packages and msgpack where this program did, and nothing else of the program's. It takes the
+lock on DIRECTORY, which is the only election, and prints a line once it listens. When nobody needs it any more it stops
+listening, then unlocks. Whoever finds no listener starts one and dials again; a start that finds the lock taken ends at
+once, and its parent goes on dialing.
+"""
+
+# ruff: noqa: UP020, UP029 - tests that replace the builtin `open` mean files of their own
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+from io import open
+from typing import Final
+
+import msgpack
+
+from dthreading.connection.embedded import directory, private_folder
+from dthreading.connection.os_calls import Descriptor, raised
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.lazy_import import loading
+
+__all__ = ["RETRY_S", "Starter"]
+
+RETRY_S: Final = 0.02
+"""Between two dials while the group starts: a try costs 20 us."""
+
+START_AGAIN_S: Final = 3.0
+"""A start that has come to nothing is tried again after so long: the one that held the lock may have been leaving."""
+
+LOG_BYTES_MAX: Final = 1024 * 1024
+"""The log of the embedded replica is begun anew beyond this."""
+
+LOG_NAME: Final = "log"
+
+
+class Starter:
+    """Starts the group when it is not there. `ensure` may be called with every failed dial."""
+
+    def __init__(self) -> None:
+        self._started_at: float | None = None
+        self._output: Descriptor | None = None
+        """The read end of the replica's standard output: it ends when the replica does."""
+        self._said = b""
+        """What came from there: that it is ready, or why it ends, also where its log cannot take that."""
+        self.hint = ""
+        """What the last start found that is well as a rule: for those who wait in vain. Empty, or ends a sentence."""
+
+    def ensure(self, now: float) -> None:
+        """Starts the group, unless it is on its way.
+
+        Raises:
+            GroupUnreachable: it cannot be started; the sentence says why.
+
+        """
+        if self._output is not None and self._output.is_ours():
+            self._check()
+        elif self._started_at is None or now - self._started_at > START_AGAIN_S:
+            self._started_at = now
+            self._said = b""
+            self._output = Descriptor(raised(start(directory())))
+
+    def found(self) -> None:
+        """The group is there."""
+        self._started_at = None
+        self.hint = ""
+        if self._output is not None:
+            self._output.close()
+            self._output = None
+
+    def _check(self) -> None:
+        """Whether the replica has refused to start. One that found the lock taken ends silently, and that is well."""
+        assert self._output is not None
+        try:
+            came = os.read(self._output.number, 4096)
+        except BlockingIOError:
+            return
+        if came:
+            self._said += came
+            return
+        self._output.close()
+        self._output = None
+        said = _last_of(self._said)
+        if not said.startswith(REFUSAL):
+            said = _last_line(f"{directory()}/{LOG_NAME}")
+        if said.startswith(REFUSAL) and "another process" in said:
+            self.hint = f"; {said.removeprefix(REFUSAL)}"
+        elif said.startswith(REFUSAL):
+            self._started_at = None
+            advice = f" Removing {directory()} starts an empty group." if "damaged" in said else ""
+            raise GroupUnreachable(f"the embedded group did not start: {said.removeprefix(REFUSAL)}{advice}")
+        if re.match(TRACEBACK_END, said):
+            self._started_at = None
+            raise GroupUnreachable(f"the embedded group did not start: {said} (more in {directory()}/{LOG_NAME})")
+
+
+REFUSAL: Final = "dthreading-server: "
+"""How the sentence begins with which the server refuses to start."""
+
+TRACEBACK_END: Final = r"[\w./-]*(Error|Exception)\b|\S*python\S*: |sh: "
+"""The last line of one, or what the interpreter says of a missing module, or the shell of a missing interpreter. (Lines
+of the log open with a date.)"""
+
+
+MAIN: Final = (
+    "import sys, site; end = sys.argv.index('--'); sys.path += sys.argv[1:end]; del sys.argv[1 : end + 1]; site.main();"
+    " from replicas.cli import main; sys.exit(main())"
+)
+"""Site-packages come last, as ever. Before the standard library, where PYTHONPATH would put them, a backport that lies
+there would be taken for the module that it once stood in for."""
+
+
+def start(data: str) -> int:
+    """Starts the replica in a session and process group of its own, with none of our files; returns the read end of its
+    standard output.
+
+    It is no child of ours: a program that waits for all its children must not wait for it. So a shell starts it, and
+    ends.
+    """
+    if getattr(sys, "frozen", False) or not sys.executable:
+        raise GroupUnreachable("a frozen program cannot start the embedded group: name servers in DTHREADING_SERVERS")
+    with loading():
+        import subprocess  # noqa: PLC0415 - takes long, and most find a group that runs
+
+    private_folder(data)
+    command = [sys.executable, "-P", "-S", "-c", MAIN, *_places(), "--", "--embedded", data]
+    log = f"{data}/{LOG_NAME}"
+    with contextlib.suppress(OSError):
+        if os.stat(log).st_size > LOG_BYTES_MAX:
+            os.unlink(log)
+    reading, writing = os.pipe()
+    try:
+        descriptor = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        try:
+            shell = subprocess.run(  # noqa: S603 - our own interpreter and module
+                ["/bin/sh", "-c", '"$@" </dev/null &', "sh", *command],
+                check=False,
+                stdin=subprocess.DEVNULL,
+                stdout=writing,
+                stderr=descriptor,
+                cwd="/",
+                env=_environment(),
+                start_new_session=True,
+                close_fds=True,
+            )
+        finally:
+            os.close(descriptor)
+        if shell.returncode > 0:  # one that was killed says nothing against another try, which comes by itself
+            shell.check_returncode()
+    except (OSError, subprocess.SubprocessError) as error:
+        os.close(reading)
+        raise GroupUnreachable(f"the embedded group could not be started: {error}") from None
+    finally:
+        os.close(writing)
+    os.set_blocking(reading, False)
+    return reading
+
+
+def _places() -> list[str]:
+    """The folders of both packages and of msgpack, wherever this program has them from."""
+    packages = os.path.dirname(os.path.dirname(__file__)), os.path.dirname(msgpack.__file__)
+    return list(dict.fromkeys(os.path.dirname(os.path.realpath(package)) for package in packages))
+
+
+def _environment() -> dict[str, str]:
+    """Ours, without what would change the replica, and without the supervisor, whom it would tell that we are ready."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
+    for name in ("PYTHONOPTIMIZE", "PYTHONPATH", "NOTIFY_SOCKET"):
+        environment.pop(name, None)
+    return environment
+
+
+def _last_line(path: str) -> str:
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - 4096))
+            return _last_of(file.read())
+    except OSError:
+        return ""
+
+
+def _last_of(text: bytes) -> str:
+    lines = text.decode(errors="replace").strip().splitlines()
+    return lines[-1] if lines else ""

@@ -1,0 +1,392 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Calls of coroutines: how they are awaited, and what becomes of one that nobody awaits any more.
+
+The service thread settles them as it does a thread's. Where that wakes a thread at its lock, here an `AsyncCall`
+stands, which wakes a future in its event loop. A loop is woken once for all answers that come together.
+
+There are three ways to call. `AsyncCall.answer` is awaited. `say` returns at once, and the call happens whatever
+becomes of its caller. `ask_now` holds the loop up for one round trip. All come to the group in the order of their
+making.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import os
+import weakref
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.connection import runtime
+from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import monotonic, sleep
+from dthreading.wire.limits import LANES_PER_SESSION_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Generator
+
+    from dthreading.session import Answer, PendingCall, Question
+
+__all__ = [
+    "AsyncCall",
+    "DeferredCancel",
+    "SentCall",
+    "ask",
+    "ask_now",
+    "running_loop",
+    "say",
+    "say_now",
+    "wait_at_exit",
+]
+
+SAID_MAX: Final = LANES_PER_SESSION_MAX // 4
+"""So many calls may be under way that nobody waits for. Each takes a call slot: who says more waits for the answer."""
+
+MOMENT_S: Final = 0.002
+"""Between two looks at what is unanswered when the process ends."""
+
+running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - it is exported, and gives None in the place of an error
+
+
+class AsyncCall:
+    """One call on its way, asked again in a new session where its policy says so.
+
+    Args:
+        question: what is asked.
+        unheard: is given an answer that comes for nobody. Without it, what such a call took is undone.
+
+    """
+
+    __slots__ = ("_calls", "_client", "_process", "_question", "_sleeper", "_then", "_unheard")
+
+    def __init__(self, question: Question, unheard: Callable[[Answer], object] | None = None) -> None:
+        self._client = runtime.client()
+        self._process = os.getpid()
+        self._question = question
+        self._unheard = unheard
+        self._sleeper: _Sleeper | None = None
+        self._then: Callable[[Answer | Exception], object] | None = None
+        self._calls: list[PendingCall] = []
+        """The attempt that is under way, if one is. Whoever takes it out ends it, which is one step for any thread."""
+
+    async def answer(self) -> Answer:
+        """Asks, and waits. Whoever stops waiting for it calls `leave`, or awaits the `verdict`."""
+        call = None
+        while True:
+            # Tasks go on in the order of their answers, so also one waits whose answer is there at once.
+            self._sleeper = sleeper = _Sleeper(self.leave)
+            try:
+                call = self._client.launch(self._question, self, call)
+                self._calls.append(call)
+                await sleeper.future
+            finally:
+                self._sleeper = None
+            answer = self._client.collect(self._calls.pop())
+            if answer is not None:
+                return answer
+
+    async def verdict(self) -> Answer | None:
+        """Withdraws it, and waits for what has come of it, however often the task is cancelled. None: nothing has."""
+        if not self._calls:
+            return None
+        (call,) = self._calls
+        self._client.withdraw(call)
+        while not call.settled:
+            self._sleeper = sleeper = _Sleeper(self.leave)
+            if not call.settled:  # else the news may have found nobody
+                with contextlib.suppress(asyncio.CancelledError):
+                    await sleeper.future
+        self._sleeper = None
+        self._calls.clear()
+        return self._client.collect(call) if call.sent else None
+
+    def leave(self) -> None:
+        """Nobody waits for it any more."""
+        if not self._calls or self._then is not None or not self.locked():
+            return
+        if self._unheard is None:
+            self._client.leave(self._calls.pop())
+            return
+        if not self._question.policy.interrupt_keeps:  # else it has a lock to give up, and has to be sent for that
+            self._client.withdraw(self._calls[0])
+        self._then = self._hand_on
+        self.release()
+
+    def run(self, then: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
+        """Asks, and returns at once. `then` is told what has come of it, by whichever thread."""
+        self._then = then
+        self._calls.append(self._client.launch(self._question, self, former))
+        self.release()  # the answer may have been faster
+
+    def _hand_on(self, outcome: Answer | Exception) -> None:
+        if self._unheard is not None and not isinstance(outcome, Exception):
+            with contextlib.suppress(Exception):  # the session has ended, and all that it had with it
+                self._unheard(outcome)
+
+    # --- in the place of a thread's lock
+
+    def locked(self) -> bool:
+        """Whether anybody is to hear of it. In a forked child nobody is: the call and the loop are the parent's."""
+        return self._process == os.getpid()
+
+    def release(self) -> None:
+        """It is settled; for those that are `run`, it may be."""
+        then, sleeper = self._then, self._sleeper
+        if then is None:
+            if sleeper is not None:
+                sleeper.wake()
+            return
+        for call in self._calls[:]:
+            with contextlib.suppress(ValueError):  # another thread has ended it
+                if call.settled:
+                    self._calls.remove(call)
+                    self._end(call, then)
+
+    def _end(self, call: PendingCall, then: Callable[[Answer | Exception], object]) -> None:
+        outcome: Answer | Exception | None
+        try:
+            outcome = self._client.collect(call)
+            if outcome is None and self._unheard is None:
+                self.run(then, call)
+                return
+        except Exception as error:  # noqa: BLE001 - it is for `then` to see
+            outcome = error.with_traceback(None)
+        self._then = None
+        if outcome is not None:
+            then(outcome)
+
+
+async def ask(question: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
+    """`Client.call` for a coroutine. It has no timeout: cancelled, it ends at once, and the call is left."""
+    async_call = AsyncCall(question, unheard)
+    try:
+        return await async_call.answer()
+    finally:
+        async_call.leave()
+
+
+def ask_now(question: Question) -> Answer:
+    """The same for a plain function. A loop is held up for half of `patience` at most; a thread waits for a lease, and
+    so does whoever may have to start the embedded group.
+    """
+    client = runtime.client()
+    settings = client.settings
+    is_patient = running_loop() is None or (settings.embedded and not runtime.has_group())
+    return client.call_in_turn(question, settings.lease if is_patient else settings.patience / 2)
+
+
+# --- what nobody has to wait for ------------------------------------------------------------------------------------
+
+
+class SentCall:
+    """A call that happens whether it is awaited or not. If it fails and nobody awaits it, the log says so."""
+
+    __slots__ = ("_failure", "_is_known", "_keeps", "_question", "_sleepers", "answer")
+
+    def __init__(self, question: Question, keeps: object) -> None:
+        self._question = question
+        self._keeps = keeps
+        self._sleepers: list[_Sleeper] = []
+        self._failure: Exception | None = None
+        self._is_known = False
+        self.answer: Answer | None = None
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self in _unanswered:
+            sleeper = _Sleeper(None)
+            self._sleepers.append(sleeper)
+            if self in _unanswered:  # else the news may have found nobody
+                yield from sleeper.future
+        if self._failure is not None:
+            self._is_known = True
+            raise self._failure
+
+    def __del__(self) -> None:
+        if self._failure is not None and not self._is_known:
+            logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
+
+    def __str__(self) -> str:
+        return f"{self._question.operation} of {self._question.target}"
+
+    def over(self, outcome: Answer | Exception) -> None:
+        """It is answered."""
+        if isinstance(outcome, Exception):
+            self._failure = outcome
+        else:
+            self.answer = outcome
+        _unanswered.discard(self)
+        for sleeper in list(self._sleepers):
+            sleeper.wake()
+
+
+_unanswered: Final[set[SentCall]] = set()
+
+
+def say(question: Question, keeps: object) -> SentCall:
+    """For what has nothing to answer. Where no loop runs it waits, and raises, as a thread's call does.
+
+    Args:
+        question: what is said.
+        keeps: the proxy, which has to live until then.
+
+    """
+    said, client = SentCall(question, keeps), runtime.client()
+    if (running_loop() is None or len(_unanswered) >= SAID_MAX) and client.may_wait():
+        said.over(client.call_in_turn(question, client.settings.lease))
+        return said
+    _unanswered.add(said)
+    try:
+        AsyncCall(question).run(said.over)
+    except BaseException:
+        _unanswered.discard(said)
+        raise
+    return said
+
+
+def say_now(question: Question) -> SentCall:
+    """For what may be refused, which its caller is to hear at once: as `ask_now`."""
+    ask_now(question)
+    return SentCall(question, None)
+
+
+async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) -> bool:
+    """The end of an `async with` whose body has raised `kind`, or nothing. Returns whether `said` was waited for.
+
+    Who is cancelled does not wait. And as asyncio's own blocks end without an await, what a body has got is not lost to
+    a cancellation that comes here.
+    """
+    if kind is not None and not issubclass(kind, Exception):
+        return False
+    deferred = DeferredCancel()
+    try:
+        await said
+    except asyncio.CancelledError as cancelled:
+        deferred.postpone(cancelled)
+        return False
+    return True
+
+
+def _wait_for_answers() -> None:
+    """A program may end right after a `set()`."""
+    until = monotonic() + runtime.client().settings.lease if _unanswered else 0.0
+    while _unanswered and monotonic() < until:
+        sleep(MOMENT_S)
+    for said in list(_unanswered):
+        logger.error("%s may not have happened: the process ends, and the group has not answered", said)
+
+
+runtime.last_words.append(_wait_for_answers)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_unanswered.clear)
+
+
+class DeferredCancel:
+    """Around an await that is too far on to be cancelled: the task goes on, and is cancelled at its next await. Unless
+    that is taken back before, as at the end of an `asyncio.timeout` block.
+
+    `cancel()` of a task that awaits this one is only handed down. So where this one ends before another await, that one
+    has the result, and is cancelled at its own next await.
+    """
+
+    __slots__ = ("_awaiting", "_before", "_task")
+
+    def __init__(self) -> None:
+        self._task = task = asyncio.current_task()
+        self._before = 0 if task is None else task.cancelling()
+        self._awaiting = [(waiter, waiter.cancelling(), awaited) for waiter, awaited in _awaiting(task)]
+
+    def postpone(self, cancelled: asyncio.CancelledError) -> None:
+        """That was raised, and is not passed on."""
+        if self._task is None:
+            raise cancelled
+
+        def again(task: asyncio.Task[Any], before: int, awaited: asyncio.Task[Any] | None = None) -> None:
+            if not task.done() and task.cancelling() > before and not (awaited and awaited.cancelled()):
+                task.uncancel()
+                task.cancel(*cancelled.args[:1])
+
+        before = min(self._before, self._task.cancelling() - 1)  # it may have been asked for before the await
+        self._task.get_loop().call_soon(again, self._task, before)
+        for waiter, before, awaited in self._awaiting:
+            if waiter.cancelling() > before:
+                awaited.add_done_callback(functools.partial(again, waiter, before))
+
+
+def _awaiting(task: asyncio.Task[Any] | None) -> Generator[tuple[asyncio.Task[Any], asyncio.Task[Any]]]:
+    """The tasks that stand at `await task`, and those that await them, each with the one that it awaits."""
+    tasks = [] if task is None else [task]
+    for awaited in tasks:
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio tells it in no other way
+            waiter: Any = getattr(callback, "__self__", None)
+            if getattr(waiter, "_fut_waiter", None) is awaited:
+                tasks.append(waiter)
+                yield waiter, awaited
+
+
+# --- from the service thread to a loop ------------------------------------------------------------------------------
+
+
+class _Sleeper:
+    """A future of the running loop that another thread can wake.
+
+    Args:
+        deserted: is called instead where the loop is closed before it has heard of that.
+
+    """
+
+    __slots__ = ("_inbox", "deserted", "future")
+
+    def __init__(self, deserted: Callable[[], object] | None) -> None:
+        loop = asyncio.get_running_loop()
+        self.future: asyncio.Future[None] = loop.create_future()
+        self.deserted = deserted
+        self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
+
+    def wake(self) -> None:
+        inbox = self._inbox
+        inbox.sleepers.append(self)
+        if not inbox.is_announced:
+            inbox.is_announced = True
+            with contextlib.suppress(RuntimeError):  # it is closed, and drops the delivery
+                self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
+
+
+class _Inbox:
+    """Those of one loop that are to be woken."""
+
+    def __init__(self) -> None:
+        self.sleepers: deque[_Sleeper] = deque()
+        self.is_announced = False
+        """A delivery is on its way."""
+
+    def take(self) -> Generator[_Sleeper]:
+        self.is_announced = False
+        with contextlib.suppress(IndexError):
+            while True:
+                yield self.sleepers.popleft()
+
+
+class _Delivery:
+    """The callback that empties an inbox. A loop that is closed tells nobody, but it lets go of its callbacks."""
+
+    __slots__ = ("_inbox",)
+
+    def __init__(self, inbox: _Inbox) -> None:
+        self._inbox: _Inbox | None = inbox
+
+    def __call__(self) -> None:
+        inbox, self._inbox = self._inbox, None
+        assert inbox is not None
+        for sleeper in inbox.take():
+            if not sleeper.future.done():
+                sleeper.future.set_result(None)
+
+    def __del__(self) -> None:
+        for sleeper in self._inbox.take() if self._inbox is not None else ():
+            if sleeper.deserted is not None:
+                sleeper.deserted()
+
+
+_inboxes: Final[weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Inbox]] = weakref.WeakKeyDictionary()

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The group's leave to keep a lock in this process: how it is asked for, and when it is given back.
+
+To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own. Who
+is inside meanwhile is the matter of `primitives/kept_locks.py`.
+"""
+
+# ruff: noqa: SLF001 - this is a part of the client
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from dthreading.connection.thread_ids import new_token
+from dthreading.session import ACQUIRE, RELEASE, ClientSession, PendingCall, Target
+from dthreading.wire.messages import Status
+
+if TYPE_CHECKING:
+    from dthreading.connection.client import Client
+
+__all__ = ["IDLE_S", "KeepProtocol"]
+
+IDLE_S: Final = 1.0
+"""A lock that nobody has taken or released for so long goes back: a process that is stopped later keeps nobody waiting,
+and the group knows the thread of a long hold."""
+
+TRUST_S: Final = 0.001
+"""How long one look at the lease lasts."""
+
+KEPT_MAX: Final = 100
+"""So many locks are kept at one time: the service thread looks at each in every turn."""
+
+
+class KeepProtocol:
+    """One lock, from the request to keep it until it has gone back. `look` is a duty of the service thread."""
+
+    def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
+        self.fence = 0
+        """That of the session's hold, once the group has given it."""
+        self.is_closed = False
+        """Invariant: once True, always."""
+        self._client, self._service, self.clock = client, client._service, client._clock
+        self._session = session
+        self._link = self._service.dialer.link
+        self._pid = os.getpid()
+        self._token = new_token()
+        self._call = PendingCall(target, "keep", (self._token,), ACQUIRE, wake=self)
+        self._call.within = session.id
+        self._is_asked = self._is_given_back = False
+        self._trusted_until = self.clock()
+
+    # --- what the lock does about it
+
+    def _begin(self) -> bool:
+        """The group is about to be asked. False: there is no need."""
+        raise NotImplementedError
+
+    def _open(self) -> None:
+        """It is kept."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Nobody gets in any more, and it goes back. Any thread, any time, and again; never waits."""
+        raise NotImplementedError
+
+    def _end(self, *, idle: bool) -> None:
+        """All is said."""
+        raise NotImplementedError
+
+    # --- any thread
+
+    def _renew(self) -> None:
+        """Closes it unless the lease runs; and for a finalizer in the service thread, whose session is another."""
+        if self.clock() < self._trusted_until + TRUST_S:
+            # Busy threads would keep the service thread from the interpreter, and a recall waiting, for many
+            # switch intervals.
+            self._client.give_way()
+        until = self.clock() + TRUST_S
+        if self._session.runs(until) and os.getpid() == self._pid and not self._service.is_served_here():
+            self._trusted_until = until
+        else:
+            self.close()
+
+    def _give_back(self, thread: int) -> None:
+        """The group's hold is that thread's from now on; with 0 it ends. Said before whatever the caller says next."""
+        if self._is_given_back or os.getpid() != self._pid:
+            return
+        service = self._service
+        if self.fence:
+            call = PendingCall(self._call.target, "give_back", (self._token, thread), RELEASE)
+            call.within, call.unwaited = self._session.id, True
+            try:
+                self._session.begin(call)
+            except BaseException:
+                service.abandon(call)
+                raise
+            self._is_given_back = True
+            if (link := service.dialer.link) is not None:
+                link.flush()
+        service.wake()
+
+    # --- the service thread
+
+    def look(self, now: float) -> float | None:
+        """When to look again; None: it is over."""
+        session, dialer, call = self._session, self._service.dialer, self._call
+        # A recall may have been lost with a connection.
+        is_safe = session.ready and session.runs(now) and dialer.link is self._link
+        if not self._is_asked:
+            if not is_safe or len(self._service.duties) > KEPT_MAX or not self._begin():
+                return None
+            self._is_asked, self._trusted_until = True, now
+            self._service.closers.add(self.close)
+            session.submit(call)
+        idle_at = self._trusted_until + IDLE_S
+        if is_safe and now < idle_at and not self.is_closed and self._token not in dialer.recalled:
+            return idle_at
+        self.close()
+        if not call.finished:
+            session.abandon(call)
+        self._service.closers.discard(self.close)
+        self._end(idle=now >= idle_at and self.fence != 0)
+        return None
+
+    def locked(self) -> bool:
+        """It stands for the lock that a caller sleeps on: see `reader.tell`."""
+        return self._call.settled and not (self._call.finished or self._call.abandoned)
+
+    def release(self) -> None:
+        """The group has answered."""
+        call = self._call
+        if call.status == Status.OK and not call.lost:
+            self.fence = int(call.value)
+        if call.call_slot is not None:
+            self._session.finish(call)
+        if self.fence:
+            self._open()
+        if self.is_closed or not self.fence:
+            self.close()

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the user hears of the session's state: the log, and `on_lost`. Each change is told once.
+
+A session in which nothing is at stake, that of a worker who waits in `get()` say, is followed by the next one and
+nobody has to know: its danger and its end are no warnings.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.config import Lost
+from dthreading.connection import notifier
+from dthreading.connection.long_waits import LONG_S
+from dthreading.connection.notifier import logger
+from dthreading.session import ClientSession, PendingCall, State
+from dthreading.wire.lazy_import import loading
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading.config import Settings
+
+__all__ = ["Reporter", "holders"]
+
+NAMES_MAX: Final = 8
+"""Objects named in a log line; a client may use thousands."""
+
+EXIT_LOST: Final = 70
+"""The process's status with on_lost="exit" (EX_SOFTWARE of sysexits.h)."""
+
+AGAIN_S: Final = 0.5
+"""Between two tries to start the thread of `on_lost`, while the process may have no more of them."""
+
+PAUSE_S: Final = 1.0
+"""A session that follows another within this goes on with its silence. After that nobody has listened for a while."""
+
+holders: Final[list[Callable[[int], bool]]] = []
+"""Those who keep record of what this process holds: each says whether it has anything of the session with that id."""
+
+
+class Reporter:
+    """Tells of one client's sessions."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._session: ClientSession | None = None
+        self._known = State.NEW
+        self._silent_since: float | None = None
+        self._silence_told = False
+        self._over_at = float("inf")
+        """Since when there is no session."""
+        self._tell_danger: Callable[..., None] = logger.warning
+        self._untold: deque[Lost] = deque()
+        """Losses that `on_lost` has not been called with, since no thread could be started."""
+        self.again_at = float("inf")
+        """When `report_silence` tries that again."""
+
+    def report(self, session: ClientSession) -> None:
+        """Says what has become of the session, once for each change."""
+        try:
+            self._report(session)
+        except BaseException:  # noqa: BLE001 - or the call that comes with these news would be lost
+            notifier.complain()
+
+    def _report(self, session: ClientSession) -> None:
+        state, known = session.state, self._known if session is self._session else State.NEW
+        if state is known and session is self._session:
+            return
+        self._session, self._known = session, state
+        if state is State.JEOPARDY:
+            self._tell_danger = logger.warning if self._is_at_stake(session) else logger.info
+            self._tell_danger(
+                "session %d is in jeopardy: no replica has acknowledged a keepalive for half a lease (%g s)%s",
+                session.id, self._settings.lease, self._in_use(session),
+            )  # fmt: skip
+        elif state is State.CONNECTED and known is State.JEOPARDY:
+            self._tell_danger("session %d is safe again", session.id)
+        elif state is State.LOST and not self._is_at_stake(session):
+            logger.info("session %d is over, and held nothing: %s", session.id, session.why_over)
+        elif state is State.LOST:
+            try:
+                logger.error(
+                    "session %d is lost: %s; what it held may be another's by now%s",
+                    session.id, session.why_over, self._in_use(session),
+                )  # fmt: skip
+            finally:
+                self._tell_lost(Lost(session.id, session.why_over))
+
+    def refused(self, call: PendingCall) -> None:
+        """Nobody waits for it. If it was answered early, its caller had lost what he gave back, and does not know."""
+        what = f"{call.operation} of {call.target!r} was refused"
+        try:
+            logger.error("%s, and nobody waits for it: %s", what, call.error)
+        finally:
+            if call.is_copy and call.session is not None:
+                self._tell_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
+
+    def _is_at_stake(self, session: ClientSession) -> bool:
+        """Whether its end takes anything away, or somebody has asked to hear of it. Private objects end with it, and
+        what users' classes keep for it is not known here.
+        """
+        return (
+            self._settings.on_lost is not None
+            or session.cut_short
+            or any(target.lifetime == Lifetime.PRIVATE or target.kind == "Object" for target in list(session.handles))
+            or any(holds(session.id) for holds in holders)
+        )
+
+    def report_silence(self, session: ClientSession, now: float, trouble: Exception | None) -> None:
+        """Says once in each silence of the group who does not answer: who waits for ever should know what for."""
+        if now >= self.again_at:
+            self._call_untold(now + AGAIN_S)
+        if session.over:
+            self._over_at = min(self._over_at, now)
+            return
+        over_at, self._over_at = self._over_at, float("inf")
+        if session.ready:
+            if self._silence_told:
+                logger.info("a replica answers again")
+            self._silent_since, self._silence_told = None, False
+        elif self._silent_since is None or now - over_at > PAUSE_S:
+            self._silent_since, self._silence_told = now, False
+        elif not self._silence_told and self._is_long(now - self._silent_since, trouble):
+            if session.id and not session.pending:
+                return  # nobody waits yet
+            self._silence_told = True
+            logger.warning(
+                "no replica has answered for %.0f s, and whatever may wait goes on waiting%s",
+                now - self._silent_since, f": {trouble}" if trouble is not None else "",
+            )  # fmt: skip
+
+    def _is_long(self, silent_s: float, trouble: Exception | None) -> bool:
+        """The embedded group is given a lease: it may be starting, which takes a busy machine its time."""
+        lease = self._settings.lease
+        return silent_s >= lease or (silent_s >= LONG_S and trouble is not None and not self._settings.embedded)
+
+    def _in_use(self, session: ClientSession) -> str:
+        names = [repr(target) for target in list(session.handles)]
+        more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+        return f"; in use: {', '.join(names[:NAMES_MAX])}{more}" if names else ""
+
+    def _tell_lost(self, lost: Lost) -> None:
+        match self._settings.on_lost:
+            case None:
+                pass
+            case "interrupt":
+                with loading():
+                    import signal  # noqa: PLC0415 - for this alone
+
+                # A real signal: `_thread.interrupt_main` leaves the main thread asleep where it sleeps.
+                if hasattr(signal, "pthread_kill"):
+                    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+                else:
+                    signal.raise_signal(signal.SIGINT)
+            case "exit":
+                logger.error("this process ends, as on_lost='exit' says")
+                notifier.finish()
+                os._exit(EXIT_LOST)
+            case call:
+                assert callable(call)
+                self._untold.append(lost)
+                self._call_untold(0.0)
+
+    def _call_untold(self, again_at: float) -> None:
+        """Calls `on_lost` in a thread of its own: it may use locks, which need this one."""
+        call: Any = self._settings.on_lost
+        self.again_at = again_at
+        while self._untold:
+            try:
+                threading.Thread(target=call, args=(self._untold[0],), name="dthreading-on-lost", daemon=True).start()
+            except RuntimeError:  # too many threads
+                return
+            self._untold.popleft()
+        self.again_at = float("inf")

@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes for coroutines: the same stubs, on a stand-in whose calls are awaited.
+
+What a method has done cannot be undone. So a cancelled call waits for the group's verdict: either it has not happened,
+and is cancelled; or it has, and returns, and the task is cancelled at its next await.
+"""
+
+# ruff: noqa: SLF001 - the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, NamedTuple
+
+from dthreading.connection import event_loops
+from dthreading.connection.notifier import logger
+from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
+from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
+from dthreading.session.calls import READ, Question
+
+__all__ = ["Awaited", "Caller"]
+
+_first_calls: Final = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int], asyncio.Lock]()
+"""By loop and proxy: where calls stand in line until the group has the class, so that none overtakes another."""
+
+
+class Caller:
+    """Stands in for the object while a method hands on its arguments."""
+
+    def __init__(self, owner: Shared) -> None:
+        self._owner = owner
+
+    async def _shared_call(self, method: Method, values: list[Any]) -> Any:
+        owner = self._owner
+        arguments = owner._shared_arguments(method, values)
+        if not owner._proxy_settled:
+            owner._proxy_settle()
+        key = asyncio.get_running_loop(), id(owner)
+        if key in _first_calls or not owner._proxy_target.known:
+            async with _first_calls.setdefault(key, asyncio.Lock()):
+                if not owner._proxy_target.known:
+                    operation, nothing = owner._proxy_probe
+                    await self._ask_with_class(Method("", operation, READ), nothing)
+        result = owner._shared_result(await self._ask_with_class(method, arguments))
+        return Awaited(owner) if result is owner else result
+
+    async def _ask_with_class(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+        """Brings the class where the group lacks it, or says why it cannot."""
+        try:
+            return await self._ask(method, arguments)
+        except TypeError as mismatch:
+            if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+                raise
+        thread = ThreadPoolExecutor(1)  # all of the loop's own may be waiting for this very call
+        brought = thread.submit(self._owner._proxy_exist, READ, None)
+        thread.shutdown(wait=False)
+        await asyncio.wrap_future(brought)
+        return await self._ask(method, arguments)
+
+    async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+        owner = self._owner
+        pin = owner._proxy_pin  # held to the end: another thread may turn the proxy while this call is on its way
+        question = Question(pin.target, method.operation, arguments, method.policy)
+        if method.policy is READ:
+            return (await event_loops.ask(question)).value
+        async_call, deferred = event_loops.AsyncCall(question), event_loops.DeferredCancel()
+        try:
+            return (await async_call.answer()).value
+        except asyncio.CancelledError as cancelled:
+            try:
+                answer = await async_call.verdict()
+            except (DThreadingError, TypeError) as error:
+                if isinstance(error, OutcomeUnknown):
+                    logger.warning("a call that was cancelled: %s", error)
+                raise cancelled from None
+            if answer is None or answer.value is False:
+                raise
+            deferred.postpone(cancelled)
+            return answer.value
+        finally:
+            async_call.leave()
+
+
+class _Leaving(NamedTuple):
+    """The same for `__exit__`, which happens whatever becomes of its task."""
+
+    owner: Shared
+
+    def _shared_call(self, method: Method, values: list[Any]) -> event_loops.SentCall:
+        arguments = self.owner._shared_arguments(method, values)
+        return event_loops.say(
+            Question(self.owner._proxy_target, method.operation, arguments, method.policy), self.owner
+        )
+
+
+class Awaited:
+    """An object whose methods and properties are awaited. So is `object[key]`, and `with` is `async with`."""
+
+    _awaited: Shared
+
+    def __init__(self, owner: Shared) -> None:
+        object.__setattr__(self, "_awaited", owner)
+
+    def __getattr__(self, name: str) -> Any:
+        owner = self._awaited
+        member = inspect.getattr_static(type(owner), name, None)
+        if isinstance(member, property) and hasattr(member.fget, "__wrapped__"):
+            return member.__get__(Caller(owner))
+        if inspect.isfunction(member) and hasattr(member, "__wrapped__"):  # a stub
+            return functools.partial(member, Caller(owner))
+        return getattr(owner, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        raise AttributeError(f"an assignment cannot be awaited: give {type(self._awaited).__name__} a method for it")
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.__getattr__("__getitem__")(key)
+
+    __iter__ = None  # or Python would count through `__getitem__` for ever
+
+    async def __aenter__(self) -> Any:
+        return await self.__getattr__("__enter__")()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> Any:
+        owner: Any = self._awaited
+        left = type(owner).__exit__(_Leaving(owner), kind, *error)
+        return await event_loops.wait_at_exit(left, kind) and owner._shared_result(left.answer.value)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Awaited, (self._awaited,)
+
+    def __repr__(self) -> str:
+        return f"awaited({self._awaited!r})"

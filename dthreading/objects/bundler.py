@@ -1,0 +1,529 @@
+# SPDX-License-Identifier: Apache-2.0
+"""From a living class to the program that a host loads: its text, that of the user's functions and classes which it
+uses, their constants, and imports of all else. What a program does besides stays here.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import dis
+import math
+import re
+import sys
+from abc import ABCMeta
+from collections.abc import Iterator
+from dataclasses import fields
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum, Flag
+from fractions import Fraction
+from importlib import import_module
+from importlib.util import resolve_name
+from inspect import unwrap
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType, UnionType
+from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, get_origin, is_typeddict
+
+from dthreading.objects.source import (
+    binding_of,
+    closed_over,
+    functions_of,
+    is_changed,
+    rebound_in,
+    registered_with,
+    set_up_of,
+    text_of,
+)
+from dthreading.objects.stripped_source import SHARED, annotated, bare, is_own
+from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
+from dthreading.primitives.proxy import Proxy
+from dthreading.wire.classes import decorators
+from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
+from dthreading.wire.classes.program import READY, Origin, Part, Program
+from dthreading.wire.classes.syntax_trees import Refusal, plain
+from dthreading.wire.module_names import module_name
+
+__all__ = ["NotYet", "Packed", "pack", "plain_class"]
+
+PLAIN: Final = "__plain__"
+"""Where a replicated class keeps the class as it was written."""
+
+_LASTING: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
+
+_OBJECTS: Final = "dthreading.objects"
+
+_FIRST: Final = (
+    "abc", "bisect", "collections", "collections.abc", "contextlib", "copy", "dataclasses", "datetime", "decimal",
+    "enum", "fractions", "functools", "heapq", "itertools", "json", "math", "operator", "random", "string", "time",
+    "typing",
+)  # fmt: skip
+"""Where a function or class is looked for first: the module that it names itself differs between versions of Python."""
+
+
+class NotYet(Refusal):
+    """The class uses something that its module defines further down."""
+
+
+class Packed(NamedTuple):
+    """A program, and what this process knows of it."""
+
+    program: Program
+    classes: dict[str, type]
+    """Those whose instances may travel, by the names that a host has for them."""
+    origin: Origin
+    needs_packages: bool
+    """It imports what is not Python's own."""
+
+
+class _NoValue(Refusal):
+    """What a name means cannot be said by its value: the statement that has made it may do."""
+
+
+def plain_class(cls: Any) -> Any:
+    """The class as it was written."""
+    return vars(cls).get(PLAIN, cls) if isinstance(cls, type) else cls
+
+
+def pack(cls: type) -> Packed:
+    """Raises Refusal for the first thing that the group could not keep."""
+    check_methods(cls)
+    packer = _Packer()
+    program = Program(packer.take(cls), tuple(packer.parts))
+    return Packed(program, packer.classes, Origin(dict(packer.constants())), packer.needs_packages)
+
+
+class _Use(NamedTuple):
+    """A name in a text that is not made there."""
+
+    name: str
+    line: int
+
+
+class _Packer:
+    def __init__(self) -> None:
+        self.parts: list[Part] = []
+        self.classes: dict[str, type] = {}
+        self._taken: dict[int, tuple[str, str]] = {}
+        """By identity, the module and name of each class and function."""
+        self._bound: dict[tuple[str, str], object] = {}
+        """What each name of each module means."""
+        self._closed: set[tuple[str, str]] = set()
+        """Those that only a function around the text knows."""
+        self._kept: list[object] = []
+        self._computed: list[tuple[type, ast.ClassDef, str]] = []
+        self._set_up: list[Part] = []
+        self._places: list[tuple[str, int]] = []
+        """File and line of what was taken; the first is the replicated class's."""
+        self.needs_packages = False
+
+    def take(self, thing: Any) -> str:
+        """A class or function, with all that it uses; returns the name that it has in a host."""
+        known = self._taken.get(id(thing))
+        if known is not None:
+            return ".".join(known)
+        written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have made another one of it
+        statement, file = text_of(written)
+        self._places.append((file, statement.lineno))
+        sample = written if isinstance(written, FunctionType) else next(functions_of(thing), None)
+        names = sample.__globals__ if sample is not None else vars(import_module(thing.__module__))
+        closed = closed_over(written)
+        module = module_name(names) or "__main__"
+        name = thing.__name__ if thing.__name__ != "<lambda>" else statement.targets[0].id  # type: ignore[union-attr]
+        self._kept.append(thing)
+        self._taken[id(thing)] = module, name
+        self._bound[module, name] = thing
+        where = _Where(module, {**names, **closed}, file, name, frozenset(closed))
+        with _placed(file):
+            self._take_statement(thing, statement, where)
+            for registered in registered_with(name, file) if hasattr(thing, "registry") else ():
+                self._take_statement(None, registered, where)
+        return f"{module}.{name}"
+
+    def _take_statement(self, thing: Any, statement: Any, where: _Where, *, sets_up: bool = False) -> None:
+        for found in annotated(statement, where.names):
+            self._take_data(found, where)
+        is_typed = isinstance(thing, type) and _is_typed(thing, where.names)
+        if isinstance(thing, type):
+            if isinstance(statement, ast.ClassDef) and not is_typed:
+                check_attributes(thing, statement, where.file)
+                self._computed.append((thing, statement, where.file))
+            self._note_classes(thing, where.module, thing.__name__)
+        check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
+        typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
+        stripped = bare(statement, where.names, typed=is_typed)
+        where = where._replace(attributes=_attributes(stripped))
+        for use in (*_uses(stripped), *typed):
+            if use.name != where.own:
+                self._need(use, where)
+        for node in ast.walk(stripped):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                self._imports(getattr(node, "module", None) or node.names[0].name)
+        part = Part(where.module, plain(stripped))
+        if sets_up:  # once, and in the order of its file, though the class may call it too
+            self._set_up.append(part)
+            self.parts = [one for one in self.parts if one != part]
+        if part not in self._set_up or part not in self.parts:
+            self.parts.append(part)
+
+    def constants(self) -> Iterator[tuple[str, bytes]]:
+        """Attributes of classes that another run of their text might give otherwise, or not at all."""
+        data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
+        for cls, statement, file in self._computed:
+            fixed = {one for inner in statement.body if not _calls(inner) for one in _made_by(inner)}
+            later = [node for one in set_up_of(cls.__name__, file) for node in ast.walk(one)]
+            fixed -= {one.attr for one in later if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)}
+            for name, value in vars(cls).items() if type(cls) in {type, ABCMeta} else ():
+                if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
+                    with contextlib.suppress(NotPlain):
+                        yield f"{names[cls]}.{name}", data.dumps(value, exactly=True)
+
+    def _note_classes(self, cls: type, module: str, name: str) -> None:
+        self.classes[f"{module}.{name}"] = cls
+        for inner_name, inner in vars(cls).items():
+            if isinstance(inner, type) and inner.__qualname__ == f"{cls.__qualname__}.{inner_name}":
+                self._note_classes(inner, module, f"{name}.{inner_name}")
+
+    def _take_data(self, found: Any, where: _Where) -> None:
+        """What stands in an annotation: instances of the user's classes there may be passed."""
+        for part in get_args(found):  # Thing = Order | Job
+            self._take_data(part, where)
+        found = plain_class(found)
+        if not isinstance(found, type) or _is_pythons(found) or id(found) in self._taken:
+            return
+        if found.__qualname__.rpartition(".")[0].rpartition(".")[2] not in {"", "<locals>"}:
+            return  # it comes with the class around it
+        if is_own(sys.modules.get(found.__module__), where.names) or found.__module__ == where.names.get("__name__"):
+            with contextlib.suppress(*() if is_record(found) else (Refusal,)), self._whole():
+                self.take(found)
+        elif is_record(found):
+            self._named(found, _Use("", 0), where)
+
+    @contextlib.contextmanager
+    def _whole(self) -> Iterator[None]:
+        """What is refused in there has left nothing behind."""
+        before = [*self.parts], {**self.classes}, {**self._taken}, {**self._bound}, {*self._closed}, [*self._computed]
+        try:
+            yield
+        except Refusal:
+            self.parts, self.classes, self._taken, self._bound, self._closed, self._computed = before
+            raise
+
+    # --- names
+
+    def _need(self, use: _Use, where: _Where) -> None:
+        """Whatever a text names comes along, or is imported."""
+        name = use.name
+        if name not in where.names:
+            if not hasattr(builtins, name):
+                raise NotYet(f"{where.own} uses {name}, which is not there yet: define it above", use.line)
+            return
+        value = plain_class(where.names[name])
+        known = self._bound.get((where.module, name), value)
+        if isinstance(value, ModuleType):
+            self._import_inner(value, use, where)
+        if known is value and (where.module, name) in self._bound:
+            return
+        if name in where.closed:
+            self._closed.add((where.module, name))
+        if (where.module, name) in self._closed and known != value:  # all of a module's names are in one place there
+            why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
+            raise _NoValue(why, use.line)
+        try:
+            with self._whole():
+                self._by_value(value, use, where)
+        except _NoValue:
+            if name in where.closed or not self._by_statement(value, use, where):
+                raise
+
+    def _by_value(self, value: Any, use: _Use, where: _Where) -> None:
+        name = use.name
+        if isinstance(value, ModuleType):
+            known = _OBJECTS if value is decorators else value.__name__
+            self._imports(known)
+            self._add(where, name, value, ast.Import([ast.alias(known, name)]))
+        elif is_typeddict(value):
+            self._assign(where, name, value, ast.Name("dict", ast.Load()))
+        elif isinstance(value, TypeVar):
+            self._assign(where, name, value, ast.Constant(None))
+        elif isinstance(value, NewType):  # which gives back what it is given
+            self._assign(where, name, value, ast.parse("lambda value: value", mode="eval").body)
+        elif (origin := _origin_of(value, use, where)) is not None:
+            self._imports(origin[0])
+            if is_record(value):
+                self.classes[f"{value.__module__}.{value.__qualname__}"] = value
+            self._add(where, name, value, ast.ImportFrom(origin[0], [ast.alias(origin[1], name)], 0))
+        elif type(value) is object or _has_text(value):
+            if type(value) is object:
+                self._take_mark(value, use, where)
+            elif "<locals>" in value.__qualname__ and _is_hidden(value, name, where):
+                raise _NoValue(f"{name}() is made by another function", use.line)
+            else:
+                self.take(value)
+            module, original = self._taken[id(value)]
+            if (module, original) != (where.module, name):
+                self._add(where, name, value, ast.ImportFrom(module, [ast.alias(original, name)], 0))
+        else:
+            self._assign(where, name, value, self._constant(value, use, where))
+
+    def _by_statement(self, value: Any, use: _Use, where: _Where) -> bool:
+        """A pattern, a logger, an instance: a host makes it as its module did. False: nothing there says how."""
+        name, statement = use.name, binding_of(use.name, where.file)
+        module, original = where.names.get(f"${name}", (None, name))
+        if module is None and isinstance(statement, ast.ImportFrom):
+            dotted = resolve_name("." * statement.level + (statement.module or ""), where.names.get("__package__"))
+            module, original = sys.modules.get(dotted), statement.names[0].name
+        if module is None:
+            if statement is None:
+                return False
+            self._bound[where.module, name] = value
+            if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), where.names):
+                self._take_data(type(value), where)
+            where = where._replace(own=name, closed=frozenset())
+            self._take_statement(None, statement, where)
+            self._take_set_up(value, statement, where)
+            return True
+        home = module.__name__
+        if is_own(module, where.names):
+            home = module_name(vars(module)) or home
+            with _placed(module.__file__):
+                self._need(_Use(original, 0), _Where(home, {**vars(module)}, module.__file__, where.own))
+        else:
+            self._imports(home)
+        self._add(where, name, value, ast.ImportFrom(home, [ast.alias(original, name)], 0))
+        return True
+
+    def _take_set_up(self, value: Any, made: ast.stmt, where: _Where) -> None:
+        """What its module has done to it since, until the class was defined. How to log is the host's matter."""
+        file, line = self._places[0]
+        home = type(value).__module__
+        is_users = home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names)
+        for statement in set_up_of(where.own, where.file) if home != "logging" else ():
+            if statement.lineno < made.lineno or (where.file == file and statement.lineno > line):
+                continue
+            if is_users or not isinstance(statement, ast.FunctionDef):  # a web application's routes stay here
+                self._take_statement(None, statement, where, sets_up=True)
+
+    def _take_mark(self, mark: object, use: _Use, where: _Where) -> None:
+        """`MISSING = object()`."""
+        if id(mark) in self._taken:
+            return
+        name = use.name
+        kind: Any = ast.parse(f"class {name}:\n {MARK_MEMBER} = 0").body[0]
+        kind.bases = [self._named(Enum, use, where)]
+        self._add(where, name, mark, kind)
+        member = ast.Attribute(ast.Name(name, ast.Load()), MARK_MEMBER, ast.Load())
+        self._add(where, name, mark, ast.Assign([ast.Name(name, ast.Store())], member))
+        self._taken[id(mark)] = where.module, name
+        self.classes[f"{where.module}.{name}"] = mark  # type: ignore[assignment]
+
+    def _import_inner(self, module: ModuleType, use: _Use, where: _Where) -> None:
+        """`xml.dom.Node` takes an import of `xml.dom`."""
+        for path in where.attributes.get(use.name, ()):
+            inner = f"{module.__name__}.{path}"
+            if inner in {f"{_OBJECTS}.{one}" for one in ("named", "reset", "within")}:
+                raise Refusal(
+                    f"{where.own} uses {path}(), and a method cannot call other objects of the group", use.line
+                )
+            is_new = (where.module, f"${inner}") not in self._bound and inner not in {*_FIRST, _OBJECTS}
+            if is_new and inner in sys.modules and not is_own(module, where.names):
+                self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
+
+    def _imports(self, module: str) -> None:
+        self.needs_packages |= module.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}
+
+    def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
+        self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], expression))
+
+    def _add(self, where: _Where, name: str, value: object, statement: ast.stmt) -> None:
+        self._kept.append(value)
+        self._bound[where.module, name] = value
+        statement.lineno = 1
+        self.parts.append(Part(where.module, plain(statement)))
+
+    def _constant(self, value: Any, use: _Use, where: _Where) -> ast.expr:
+        what = f"{use.name}, which {where.own} uses,"
+        if use.name in rebound_in(where.file):
+            raise Refusal(f"{what} is set by a `global`, which the group does not keep: keep it on self", use.line)
+        if isinstance(value, Flag):
+            return ast.Call(self._named(type(value), use, where), [ast.Constant(value.value)], [])
+        if isinstance(value, Enum):
+            return ast.Attribute(self._named(type(value), use, where), value.name, ast.Load())
+        if value is None or type(value) in {bool, int, str, bytes} or (type(value) is float and math.isfinite(value)):
+            return ast.Constant(value)
+        if type(value) is tuple:
+            return ast.Tuple([self._constant(part, use, where) for part in value], ast.Load())
+        if type(value) is frozenset:
+            parts = [self._constant(part, use, where) for part in sorted(value, key=repr)]
+            return ast.Call(ast.Name("frozenset", ast.Load()), [ast.Tuple(parts, ast.Load())], [])
+        if isinstance(value, tuple) and hasattr(value, "_fields"):
+            return ast.Call(
+                self._named(type(value), use, where), [self._constant(one, use, where) for one in value], []
+            )
+        if (how := getattr(value, "__dataclass_params__", None)) is not None and how.frozen:
+            given = {field.name: getattr(value, field.name) for field in fields(value) if field.init}
+            keywords = [ast.keyword(name, self._constant(one, use, where)) for name, one in given.items()]
+            return ast.Call(self._named(type(value), use, where), [], keywords)
+        if isinstance(value, UnionType) or get_origin(value) is Union:  # for isinstance()
+            return ast.Tuple([self._class(one, use, where) for one in get_args(value)], ast.Load())
+        if isinstance(get_origin(value), type):
+            return self._class(get_origin(value), use, where)
+        is_state = isinstance(value, MUTABLE) and is_changed(use.name, where.file)
+        if is_state or hasattr(value, "__next__"):
+            why = f"{what} is a {type(value).__name__} that changes, which the group does not keep: keep it on self"
+            raise Refusal(why, use.line)
+        if type(value) in SHARED:
+            return self._shared(value, use, where)
+        if type(value) in {float, *_LASTING}:
+            return ast.Call(ast.Name("$constant", ast.Load()), [ast.Constant(Data({}).dumps(value))], [])
+        if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
+            raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)
+        raise _NoValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
+
+    def _class(self, cls: Any, use: _Use, where: _Where) -> ast.expr:
+        if cls is NoneType:
+            return ast.Call(ast.Name("type", ast.Load()), [ast.Constant(None)], [])
+        return self._named(get_origin(cls) or cls, use, where)
+
+    def _shared(self, value: Any, use: _Use, where: _Where) -> ast.expr:
+        """The same for a list, dict or set that never changes, with functions and classes in it."""
+
+        def part(one: Any) -> ast.expr:
+            if type(one) in SHARED:
+                return self._shared(one, use, where)
+            if not isinstance(one, type | FunctionType | BuiltinFunctionType):
+                return self._constant(one, use, where)
+            if one.__name__ == "<lambda>":
+                raise _NoValue(f"{use.name}, which {where.own} uses, has a lambda in it", use.line)
+            return self._named(one, use, where)
+
+        if type(value) is dict:
+            return ast.Dict([part(key) for key in value], [part(one) for one in value.values()])
+        if type(value) is list:
+            return ast.List([part(one) for one in value], ast.Load())
+        return (
+            ast.Set([part(one) for one in sorted(value, key=repr)])
+            if value
+            else ast.Call(ast.Name("set", ast.Load()), [], [])
+        )
+
+    def _named(self, thing: Any, use: _Use, where: _Where) -> ast.expr:
+        """A name that means this class or function where a constant is made, whatever else has that name."""
+        own = thing.__name__
+        if thing.__module__ == "builtins" and vars(builtins).get(own) is thing:
+            return ast.Name(own, ast.Load())
+        name = f"${own}"
+        self._need(_Use(name, use.line), where._replace(names={name: thing, "__name__": where.names.get("__name__")}))
+        return ast.Name(name, ast.Load())
+
+
+class _Where(NamedTuple):
+    """In which text a name stands."""
+
+    module: str
+    names: dict[str, Any]
+    file: str
+    own: str
+    """The class or function that the text defines."""
+    closed: frozenset[str] = frozenset()
+    """Those of the names that only the function around it knows."""
+    attributes: dict[str, list[str]] = {}  # noqa: RUF012 - never changed
+    """By name, the attributes that the text asks it for, and theirs: "dom" and "dom.Node"."""
+
+
+@contextlib.contextmanager
+def _placed(file: str) -> Iterator[None]:
+    """What is refused in there stands in that file, unless it says otherwise."""
+    try:
+        yield
+    except Refusal as refusal:
+        if refusal.file or not refusal.line:
+            raise
+        raise type(refusal)(refusal.why, refusal.line, file) from None
+
+
+def _attributes(statement: ast.stmt) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for node in ast.walk(statement):
+        if isinstance(node, ast.Attribute):
+            name, _, path = ast.unparse(node).partition(".")
+            found.setdefault(name, []).append(path)
+    return found
+
+
+def _in_annotations(statement: ast.stmt) -> list[str]:
+    annotations = [ast.unparse(one.annotation) for one in ast.walk(statement) if isinstance(one, ast.AnnAssign)]
+    return re.findall(r"(?<![\w.])\w+", " ".join(annotations))
+
+
+def _calls(statement: ast.stmt) -> bool:
+    return not isinstance(statement, ast.FunctionDef) and any(isinstance(one, ast.Call) for one in ast.walk(statement))
+
+
+def _made_by(statement: ast.stmt) -> list[str]:
+    return [one.id for one in ast.walk(statement) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)]
+
+
+def _is_hidden(made: Any, name: str, where: _Where) -> bool:
+    """Whether what a function has made is a decorator's stand-in for that name, or has none of its own."""
+    statement = None if name in where.closed else binding_of(name, where.file)
+    return isinstance(statement, ast.FunctionDef) or (statement is not None and made.__name__ == "<lambda>")
+
+
+def _is_typed(cls: type, names: dict[str, Any]) -> bool:
+    """Whether a package has had a hand in making it, and may have read its annotations."""
+    homes = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
+    foreign = [one for one in homes if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
+    return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
+
+
+def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
+    """The module from which a host imports a function or class, and its name there. None: its text comes along."""
+    name = getattr(value, "__name__", None)
+    if not callable(value) or not isinstance(name, str):
+        return None
+    home = getattr(value, "__module__", None) or ""
+    if home == decorators.__name__:
+        return _OBJECTS, name
+    if home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names) or home == READY:
+        return None
+    if home.partition(".")[0] == "dthreading" and not home.endswith(".errors"):
+        if not (isinstance(value, type) and issubclass(value, Proxy)):
+            raise Refusal(f"{where.own} uses {name}(), and a method cannot call other objects of the group", use.line)
+        return "queue" if name.endswith("Queue") else "threading", name  # nobody shares what is inside an object
+    near = [home, home.lstrip("_"), home.partition(".")[0]]
+    for module in (*[one for one in near if one in _FIRST], *_FIRST, *reversed(near)):
+        if getattr(sys.modules.get(module), name, None) is value:
+            return module, name
+    if _has_text(value) and home in sys.modules:
+        raise _NoValue(f"{use.name}, which {where.own} uses, is nothing that {home} has by name", use.line)
+    return None
+
+
+def _has_text(value: Any) -> bool:
+    """Whether it is a class or function of somebody's, decorated or not."""
+    if isinstance(value, type):
+        return value.__module__ != "builtins"
+    return isinstance(getattr(value, "__wrapped__", value), FunctionType)
+
+
+def _is_pythons(thing: Any) -> bool:
+    """Whether it is a function or class of Python's own modules, whose text differs between versions."""
+    home = getattr(thing, "__module__", None) or ""
+    return isinstance(thing, type | FunctionType) and home.partition(".")[0] in sys.stdlib_module_names
+
+
+def _uses(statement: ast.stmt) -> list[_Use]:
+    """The names that a text uses and does not make, each once: the compiler knows best which these are."""
+    code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
+    seen: dict[str, int] = {}
+    pending = [code]
+    while pending:
+        code = pending.pop()
+        made = frozenset(one.argval for one in dis.get_instructions(code) if one.opname == "STORE_NAME")
+        for one in dis.get_instructions(code):
+            if one.opname in {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"} and one.argval not in made:
+                line = (one.positions.lineno if one.positions else None) or statement.lineno
+                seen.setdefault(one.argval, line)
+        pending += [inner for inner in code.co_consts if isinstance(inner, CodeType)]
+    return [_Use(name, line) for name, line in seen.items() if not name.startswith(("__", "$"))]

@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a replicated class is in a calling process: a proxy whose methods are calls."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import dis
+import inspect
+import linecache
+import os
+from functools import cached_property
+from types import FunctionType, GenericAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn
+
+from dthreading.errors import ClassMismatch
+from dthreading.objects import registration
+from dthreading.objects.bundler import PLAIN, NotYet
+from dthreading.objects.class_info import ClassInfo
+from dthreading.objects.stubs import stub
+from dthreading.primitives import mirrored as _mirrored  # noqa: F401 - makes forks know of these objects
+from dthreading.primitives.naming import name_given
+from dthreading.primitives.proxy import Proxy
+from dthreading.session.calls import CALL, CALL_GUARDED, READ, Target
+from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.decorators import is_public, signature_of
+from dthreading.wire.module_names import find_module
+
+if TYPE_CHECKING:
+    from dthreading.primitives.lifetimes import Pin
+    from dthreading.session.calls import CallPolicy
+
+__all__ = ["Method", "Shared", "shared_class"]
+
+
+NO_CLASSES: Final = "'Object' is no kind of object"
+"""What a group answers that has never heard of classes, as replicas of 0.1.0 do."""
+
+
+NO_ARGUMENTS: Final = Data({}).dumps([])
+
+
+class Method(NamedTuple):
+    """How one method is called."""
+
+    name: str
+    operation: str
+    policy: CallPolicy
+
+
+_pointing: Final = _thread.RLock()
+"""Held for a few lines, while a proxy turns to an object whose class the group knows by now."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_pointing._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
+
+
+class Shared(Proxy):
+    """The base of all replicated classes, as callers see them."""
+
+    __slots__ = ("_shared_given",)
+
+    _proxy_kind: ClassVar = "Object"
+    _proxy_probe = ("is_made", ())
+    _shared_known: ClassVar[ClassInfo]
+
+    _shared_given: tuple[tuple[Any, ...], dict[str, Any]]
+
+    def _shared_begin(self, name: str | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
+        cls: Any = self._shared_known.cls
+        if "_shared_known" not in vars(type(self)):
+            own = type(self).__name__
+            raise TypeError(f"{own} is not replicated, though its base {cls.__name__} is: decorate it, too")
+        if inspect.isabstract(cls):
+            cls.__new__(cls)  # Python says which methods are missing
+        with contextlib.suppress(ValueError):  # a dict of the user's, say, takes what a dict takes
+            signature_of(cls).bind(*arguments, **named)
+        self._shared_given = arguments, named
+        try:
+            described = self._shared_known.described(arguments, named)
+        except NotYet:
+            described = ()
+        if name is None:
+            self._proxy_init(None, *described)
+        else:
+            self._proxy_be(name_given(self, name, 1, alone=True), described)  # whose it is: the caller's of `named`
+
+    def _proxy_settle(self) -> None:
+        if not self._proxy_target.arguments:
+            self._proxy_target.arguments = self._shared_known.described(*self._shared_given)
+        super()._proxy_settle()
+
+    def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
+        self._shared_ask(*self._proxy_probe, policy, seconds)  # it may have to bring the class
+
+    def _shared_call(self, method: Method, values: list[Any], seconds: float | None = None) -> Any:
+        arguments = self._shared_arguments(method, values)
+        policy = method.policy
+        if seconds == 0 and policy is CALL_GUARDED:
+            arguments, policy = (*arguments, False), CALL
+        answer = self._shared_ask(method.operation, arguments, policy, seconds)
+        if answer is False:
+            raise TimeoutError(f"{type(self).__name__}.{method.name}() has waited for {seconds:g} s in vain")
+        return self._shared_result(answer)
+
+    def _shared_arguments(self, method: Method, values: list[Any]) -> tuple[Any, ...]:
+        """Those of the operation that calls `method`."""
+        if method.name == "__exit__":
+            values = [_told(value) for value in values]
+        return method.name, self._shared_known.data.dumps(values) if values else NO_ARGUMENTS
+
+    def _shared_result(self, answer: Any) -> Any:
+        """What the method has returned or raised, by the answer to that operation."""
+        if type(answer) is bytes:
+            return self._shared_known.data.loads(answer)
+        if answer is True:
+            return self
+        raise self._shared_error(*answer)
+
+    def _shared_ask(
+        self, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, seconds: float | None = None
+    ) -> Any:
+        pin = self._proxy_pin  # held to the end: another thread may turn the proxy while this call is on its way
+        former = pin.target
+        try:
+            return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
+        except TypeError as mismatch:
+            if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+                raise
+            try:
+                registration.define(self._shared_known, former.namespace, mismatch)
+            except ClassMismatch:
+                if not former.known:  # it was refused, and may not be when it is called again
+                    self._shared_turn(former)
+                raise
+        pin = self._shared_turn(former)
+        try:
+            return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
+        except ClassMismatch as mismatch:
+            raise ClassMismatch(f"{mismatch}: another program has brought it since; start this one again") from None
+
+    def _shared_turn(self, former: Target) -> Pin:
+        """Attaches to the object anew, unless another thread was faster, which may have used it already."""
+        with _pointing:
+            if self._proxy_target is former:
+                self._proxy_point_to(
+                    Target(former.namespace, former.name, former.kind, former.arguments, former.lifetime)
+                )
+            return self._proxy_pin
+
+    def _shared_error(self, name: str, details: bytes, module: str, line: int) -> Exception:
+        """What a method has raised in the group is raised here."""
+        error = self._shared_known.data.loads_error(name, details)
+        if line:
+            file = getattr(find_module(module), "__file__", None) or module
+            text = linecache.getline(file, line).strip()
+            error.add_note(f'in the group: File "{file}", line {line}{": " if text else ""}{text}')
+        return error
+
+    def __getattr__(self, name: str) -> NoReturn:
+        cls = type(self).__name__
+        raise AttributeError(
+            f"a replicated {cls} has no attribute {name!r} here: what is on self is kept by the group, and a method"
+            " marked with @reads can return it"
+        )
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if not (name.startswith("_") or getattr(getattr(type(self), name, None), "fset", None)):
+            raise AttributeError(
+                f"{name!r} cannot be set here: what is on self is kept by the group, and a method can change it"
+            )
+        super().__setattr__(name, value)
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"
+
+
+def _told(of_error: Any) -> Any:
+    """What `with` tells `__exit__`, as it can be sent: the name of the error's class, its text, and no traceback."""
+    if isinstance(of_error, tuple):
+        return tuple([_told(one) for one in of_error])
+    if isinstance(of_error, type):
+        return of_error.__name__
+    return str(of_error) if isinstance(of_error, BaseException) else None
+
+
+_FROM_OBJECT: Final = frozenset(dir(object)) | {"__dict__", "__weakref__", "__slots__", "__module__", "__annotations__"}
+
+
+def shared_class(cls: type, version: int) -> type:
+    """The class that callers use in the place of `cls`: its name, its signature, and calls for methods."""
+    known = ClassInfo(cls, version)
+    functions = [one for base in cls.__mro__ for one in vars(base).values() if isinstance(one, FunctionType)]
+    guarded = any("then" in inspect.unwrap(function).__code__.co_names for function in functions if _has_code(function))
+    held: dict[str, Any] = {
+        "__doc__": cls.__doc__,
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__slots__": (),
+        PLAIN: cls,
+        "_shared_known": known,
+    }
+    own = _on_self(cls)
+    if "name" in own:  # that of an object in the group is something else: there is none to be had here
+        held["name"] = property(lambda self: self.__getattr__("name"))
+    for name in dir(cls):
+        value = inspect.getattr_static(cls, name)
+        if isinstance(value, cached_property):
+            value = property(value.func)
+        is_plain = isinstance(value, staticmethod | classmethod | type)
+        if isinstance(value, property) or (not is_plain and isinstance(inspect.unwrap(value), FunctionType)):
+            if is_public(name):
+                held[name] = _called(name, value, guarded=guarded)
+        elif name not in _FROM_OBJECT and not name.startswith("_") and name not in own:
+            held[name] = value
+    if hasattr(cls, "__class_getitem__"):  # Cache[str, int]()
+        held["__class_getitem__"] = classmethod(GenericAlias)
+
+    def begin(self: Any, *arguments: Any, **named: Any) -> None:
+        try:
+            self._shared_begin(None, arguments, named)
+        except TypeError as error:
+            if str(error).endswith("unexpected keyword argument 'name'"):  # as a lock is named
+                instead = f"named({named['name']!r}, {cls.__name__})"
+                raise TypeError(f"{cls.__name__}() takes no name: write {instead}") from None
+            raise
+
+    begin.__name__ = "__init__"
+    begin.__wrapped__ = cls.__init__  # type: ignore[attr-defined, misc]
+    held["__init__"] = begin
+    base = next((base for base in cls.__mro__ if issubclass(base, Shared)), Shared)
+    return type(cls.__name__, (base,), held)
+
+
+def _has_code(function: FunctionType) -> bool:
+    return hasattr(inspect.unwrap(function), "__code__")
+
+
+def _on_self(cls: type) -> set[str]:
+    """Attributes that each object has for itself, though the class has something of that name: its default."""
+    found = set(getattr(cls, "__dataclass_fields__", ()))
+    for function in (value for base in cls.__mro__ for value in vars(base).values() if isinstance(value, FunctionType)):
+        found |= {one.argval for one in dis.get_instructions(function) if one.opname == "STORE_ATTR"}
+    return found
+
+
+def _called(name: str, value: Any, *, guarded: bool) -> Any:
+    function: Any = value.fget if isinstance(value, property) else value
+    if isinstance(value, property) and not isinstance(function, FunctionType):
+        function = lambda _: None  # noqa: E731 - all that matters here is that it takes nothing
+    marks = function.__dict__
+    if isinstance(value, property) or ("reads" in marks and "when" not in marks):
+        method = Method(name, "look", READ)
+    else:
+        method = Method(name, "call", CALL_GUARDED if "when" in marks or guarded else CALL)
+    made = stub(function, "_shared_call", method)
+    if not isinstance(value, property):
+        return made
+    setter = value.fset and stub(value.fset, "_shared_call", Method(f"{name}=", "call", CALL))
+    return property(made, setter, doc=value.__doc__)

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How a class comes into the group. The embedded local group and that of a test run take it from whoever uses it.
+Elsewhere that is an operator's right, and the error says what he has to type.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading import config
+from dthreading.connection import admin_client, runtime
+from dthreading.errors import ClassMismatch, GroupUnreachable
+from dthreading.wire.classes.program import Origin
+from dthreading.wire.module_names import is_in_run, module_name
+
+if TYPE_CHECKING:
+    from dthreading.objects.class_info import ClassInfo
+
+__all__ = ["define"]
+
+AGAIN_S: Final = 0.005
+"""Between two looks whether the group has it."""
+
+ALIKE: Final = range(1, 100)
+"""Leaders of version 0.1.0 want to be told which replicas know what a class is: all that a test run may have."""
+
+_defined: set[tuple[str, str, str]] = set()
+"""What this process has brought where, by name and digest. Once: else two programs with two texts would take turns."""
+
+
+def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
+    """Makes the group know the class as this process does, unless it has done so before.
+
+    Args:
+        known: the class.
+        namespace: where the object is that was called.
+        mismatch: what the group has answered.
+
+    Raises:
+        ClassMismatch: it is not for this process to do that.
+
+    """
+    if getattr(mismatch, "outdated", False):
+        raise mismatch
+    program, origin = known.packed.program, known.packed.origin
+    client: Any = runtime.client()
+    settings = config.current()
+    if hasattr(client, "define"):  # a local group of tests: each of them is new, and this process's alone
+        client.define(namespace, known.version, program._replace(origin=origin).encode(), True)
+        return
+    key = (namespace, program.name, known.digest)
+    if key in _defined:
+        return
+    if settings.embedded or is_in_run(namespace):
+        if known.packed.needs_packages:
+            origin = Origin(origin.constants, (sys.executable, *map(os.path.abspath, sys.path)))
+        _ask_until_done(settings, (namespace, known.version, program.encode(), True, origin.encode()))
+    else:
+        if "needs the package" in str(mismatch):
+            raise mismatch
+        where = f" --namespace {shlex.quote(namespace)}" if namespace else ""
+        command = f"dthreading objects add {_place_of(known)}{where}"
+        why = mismatch if isinstance(mismatch, ClassMismatch) else f"the group does not know the class {program.name}"
+        raise ClassMismatch(f"{why}: an operator runs `{command}`") from None
+    _defined.add(key)
+
+
+def _ask_until_done(settings: config.Settings, about: tuple[Any, ...]) -> None:
+    deadline = time.monotonic() + settings.lease
+    while True:
+        answer = admin_client.ask_any(settings, "objects.add", (*about, *ALIKE))
+        if answer.get("done"):
+            return
+        if answer.get("refused"):
+            raise ClassMismatch(answer["say"])
+        if time.monotonic() > deadline:
+            raise GroupUnreachable(f"the group does not take the class: {answer['say']}")
+        time.sleep(AGAIN_S)
+
+
+def _place_of(known: ClassInfo) -> str:
+    cls = known.cls
+    place: str | None = cls.__module__
+    if place == "__main__":
+        main = vars(sys.modules[place])
+        place = module_name(main) if main.get("__spec__") else main.get("__file__")  # python -m shop.jobs, or jobs.py
+    return shlex.quote(f"{place or cls.__module__}:{cls.__qualname__}")

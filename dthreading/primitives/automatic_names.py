@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An object that was given no name: the one that is read from the call that makes it, or what is said of a private one.
+
+Loaded for the first of them: many programs name all that they share.
+"""
+
+from __future__ import annotations
+
+import builtins
+import os
+from typing import TYPE_CHECKING, Final
+
+from dthreading import config
+from dthreading.config import NAMING_VARIABLE
+from dthreading.primitives.bytecode import (
+    attribute_store_after,
+    called_name,
+    inside_loop,
+    operation_after,
+    store_after,
+)
+from dthreading.primitives.naming_warnings import Complaint
+from dthreading.wire.module_names import module_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import FrameType
+
+__all__ = ["another_class_called", "automatic_name", "complain", "is_never_named"]
+
+MODES: Final = ("auto", "warn", "strict")
+
+_CO_OPTIMIZED: Final = 0x1
+"""As in `naming`."""
+
+
+def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
+    """The module and attribute that name what the call at that offset makes; None when it makes a new one each time."""
+    code = frame.f_code
+    if code.co_flags & _CO_OPTIMIZED:
+        return None
+    module = module_name(frame.f_globals)
+    scope = _class_scope(frame)
+    if module is None or scope is None:
+        return None
+    store = store_after(code, call)
+    if store is None or inside_loop(code, call):
+        return None
+    if store.is_global:
+        scope = ""
+    return module, f"{scope}{store.target}"
+
+
+def is_never_named(frame: FrameType) -> bool:
+    """Whether the text alone says so of that call, in whatever module it runs."""
+    code, call = frame.f_code, frame.f_lasti
+    return bool(code.co_flags & _CO_OPTIMIZED) or store_after(code, call) is None or inside_loop(code, call)
+
+
+def another_class_called(frame: FrameType, instance: object) -> bool:
+    """Whether the call was of a class that `instance` is none of: `locks = list(map(Semaphore, sizes))` makes many."""
+    code = frame.f_code
+    if code.co_flags & _CO_OPTIMIZED:
+        return False
+    loaded = called_name(code, frame.f_lasti)
+    if loaded is None:
+        return False
+    called = frame.f_locals.get(loaded, frame.f_globals.get(loaded, getattr(builtins, loaded, None)))
+    return isinstance(called, type) and not isinstance(instance, called)
+
+
+def _class_scope(frame: FrameType) -> str | None:
+    """The "Outer.Inner." before an attribute, "" in a module, None where the text may run many times."""
+    if frame.f_locals is frame.f_globals:
+        return ""
+    qualified = frame.f_locals.get("__qualname__")
+    if not isinstance(qualified, str) or frame.f_locals.get("__module__") != frame.f_globals.get("__name__"):
+        return None  # some `exec` with a dictionary of its own
+    outer = frame.f_back
+    while outer is not None and outer.f_code.co_name.startswith("<generic parameters of"):
+        outer = outer.f_back
+    if outer is None or outer.f_code.co_flags & _CO_OPTIMIZED:
+        return None  # a class made inside a function
+    if inside_loop(outer.f_code, outer.f_lasti) or _class_scope(outer) is None:
+        return None
+    return f"{qualified}."
+
+
+# --- what is said ---------------------------------------------------------------------------------------------------
+
+
+def _complaint(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Complaint:
+    why = "was evaluated before in this process" if repeated else "makes a new object on each evaluation"
+    message = (
+        f"this {kind}() {why}, so it is private: no other process shares it by name."
+        f" To share it, name it, as in {advice};"
+        f" to keep it private and hear no more of it, set {NAMING_VARIABLE}=auto"
+    )
+    module = frame.f_globals.get("__name__", "<unknown>")
+    registry = frame.f_globals.setdefault("__warningregistry__", {})
+    call = (id(frame.f_code), frame.f_lasti)
+    return Complaint(message, frame.f_code.co_filename, frame.f_lineno, module, registry, call)
+
+
+def _consumed(frame: FrameType) -> bool:
+    """Whether the object goes on into a larger expression, as in `Condition(Lock(), name="orders")`, which names it."""
+    if attribute_store_after(frame.f_code, frame.f_lasti) is not None:
+        return False
+    following = operation_after(frame.f_code, frame.f_lasti)
+    return not following.startswith(("STORE", "RETURN", "POP_TOP", "YIELD", "LIST_APPEND"))
+
+
+def _example_name(frame: FrameType, kind: str) -> str:
+    module = module_name(frame.f_globals) or "program"
+    store = store_after(frame.f_code, frame.f_lasti)
+    target = store.target if store else attribute_store_after(frame.f_code, frame.f_lasti)
+    # `self.lock = Lock()` in `Worker.__init__` suggests "module.Worker.lock".
+    owner = "" if frame.f_code.co_name == "<module>" else frame.f_code.co_qualname.replace(".<locals>", "") + "."
+    return f"{module}.{owner.replace('__init__.', '')}{target or kind.lower()}"
+
+
+def complain(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> Complaint | None:
+    """Says that the `kind` which is made in `frame` is private, if the user wants to hear it. `of_table` gives what
+    to write where it is made for a module's table, which every line that uses the table has to name alike.
+
+    Returns:
+        What is still to be said when the object is used: a call that consumes it may name it.
+
+    """
+    mode = os.environ.get(NAMING_VARIABLE) or ("warn" if config.is_configured() else "auto")
+    if mode not in MODES:
+        raise ValueError(f"{NAMING_VARIABLE} must be one of {', '.join(MODES)}, not {mode!r}")
+    if mode == "auto":
+        return None
+    advice = of_table()
+    complaint = _complaint(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)
+    if not advice and _consumed(frame):
+        return complaint
+    complaint.utter()
+    return None

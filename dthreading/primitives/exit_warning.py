@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""On the embedded group unnamed objects end with the last process of their program. Where that loses queued items, that
+process says so.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+from dthreading import config
+from dthreading.connection import embedded, runtime
+from dthreading.connection.admin_client import ask_server
+from dthreading.connection.notifier import logger
+from dthreading.errors import DThreadingError
+
+__all__ = ["leaves_items"]
+
+
+ANSWER_S: Final = 1.0
+"""The most that the end of the process waits for each step of an answer."""
+
+_has_queues = False
+"""Whether an unnamed queue was made that others may share."""
+
+
+def leaves_items() -> None:
+    """Here is an unnamed queue that others may share."""
+    global _has_queues  # noqa: PLW0603 - a fact of the process
+    _has_queues = True
+
+
+def _say_what_ends() -> None:
+    if not _has_queues or not config.current().embedded:
+        return
+    left = []
+    with contextlib.suppress(OSError, DThreadingError):  # no group runs, or one of version 0.1.0 that has no answer
+        left = ask_server(config.current(), embedded.server_name(), "ends", (), ANSWER_S)
+    if left:
+        queues = ", ".join(f"{kind} {name!r} ({items})" for kind, name, items in left)
+        kind, name, _ = left[0]
+        logger.warning(
+            "items end with this process, the last one that used their queue: %s. Name it, as in %s(name=%r), and the"
+            " next run finds them", queues, kind, name,
+        )  # fmt: skip
+
+
+runtime.last_words.append(_say_what_ends)

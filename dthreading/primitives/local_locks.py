@@ -1,0 +1,443 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lock and RLock while local: the interpreter's own, behind a way in that sees whether it is still the right one.
+
+One rule holds with the GIL and without it: a thread takes or releases the local lock *first*, and looks *then* whether
+the object is local. A move does it the other way round: it sets up a `Door`, looks who is inside, and closes the
+door. So the move sees what the thread did, or the thread sees the door. Only the ways out do not look, since they are
+C (`interpreter`); a move points them to Python before it begins.
+
+If nobody is inside, the twin in the group need not even exist: whoever comes first makes it. If somebody is, the twin
+is acquired for him before the door closes.
+"""
+
+# ruff: noqa: B007, PLR1704, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+import itertools
+import operator
+import weakref
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from dthreading.connection.os_calls import monotonic
+from dthreading.connection.thread_ids import token_of, token_of_anybody
+from dthreading.errors import GroupUnreachable
+from dthreading.primitives.holds import Hold, generation, is_inherited
+from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Holder, WayOut, holder_of, wait_for_exits
+from dthreading.primitives.local import Local, forget, has_complaint, homes, share, sharing, soon_s
+from dthreading.primitives.locks import Lock, RLock
+from dthreading.primitives.ownable import Ownable
+from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+__all__ = ["LocalLock", "LocalOwnable", "LocalRLock", "is_local"]
+
+LOOK_S: Final = 0.02
+"""After this, whoever waits locally looks whether the lock is still there, and then after twice as long each time.
+Where it was shared while somebody held it, and is released in the group, nobody here wakes him."""
+
+LOOK_S_MAX: Final = 1.0
+"""The most between two looks."""
+
+ATTEMPTS: Final = 3
+TURN_S: Final = 0.02
+"""At each such attempt to move a lock, the move waits so long to have it itself: it may change hands all the time."""
+
+_AT_ONCE: Final = itertools.repeat(False)
+_NOT_YET: Final[Iterator[bool]] = iter(())
+_ANYBODY: Final = Holder(0, 1)
+"""Who holds a Lock: it has no owner."""
+_ref: Final = weakref.ref
+
+
+class Door(Decisions):
+    """One attempt to close a local lock. It fails if a thread comes by first: what the move saw may be out of date."""
+
+    __slots__ = ()
+
+    def close(self, inside: Holder) -> bool:
+        """With him inside, who has the group's lock then. Whether it has closed."""
+        return self.decide("inside", inside) is not None
+
+    def closed_on(self) -> Holder | None:
+        """Who was inside when it closed. None: it is open, and stays so."""
+        inside: Holder | None = self.decide("inside", None)
+        return inside
+
+    def claim(self) -> bool:
+        """True once: for the thread that takes over the hold of who was inside."""
+        me = object()
+        return self.decide("claimed", me) is me
+
+
+def is_local(lock: Ownable) -> bool:
+    """Whether the local lock still counts. Then a later move sees all that this thread has done to it so far."""
+    door = lock._local_door
+    return door is None or door.closed_on() is None
+
+
+class LocalOwnable(Local, Ownable):
+    """What both share."""
+
+    __slots__ = ()
+
+    _local_make: ClassVar[type[Any]]
+
+    def _local_begin(self) -> None:
+        lock = self._local_lock = type(self)._local_make()
+        self._local_exit, self._local_release = Exit(), Exit()
+        self._local_exit.__call__, self._local_release.__call__ = lock.__exit__, lock.release
+        self._local_door = None
+        self._local_taker = _NOT_YET
+        homes.add(_ref(self, forget))
+
+    def __enter__(self) -> bool:
+        taken = False
+        try:
+            for taken in self._local_taker:
+                break
+            if taken and self._local_door is None:
+                return taken
+        except BaseException:
+            if taken:
+                _back_out(self)
+            raise
+        return _wait(self, taken=taken)
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if blocking is not True or timeout != -1:
+            _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
+            return _wait(self, bool(blocking), timeout)
+        return LocalOwnable.__enter__(self)
+
+    if TYPE_CHECKING:
+
+        def release(self) -> None: ...
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        release = WayOut(operator.attrgetter("_local_release"))
+        __exit__ = WayOut(operator.attrgetter("_local_exit"))
+
+    # --- the move
+
+    def _local_move(self) -> None:
+        try:
+            _point_exits(self, functools.partial(_leave, self))
+            attempts = 0
+            while is_local(self) and not _close_free(self):
+                wait_for_exits()
+                attempts += 1
+                if attempts % ATTEMPTS:
+                    _close_held(self)
+                else:
+                    _wait_for_turn(self)
+        finally:
+            if is_local(self):
+                _reopen(self)
+            else:
+                _become(self)
+
+    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:
+        """What is in a lock ends with those who hold it or wait for it. So a free one may be made anew by whoever comes
+        first; all that parent and child must agree on is its name, and few will ever have to have one.
+        """
+        if not is_local(self):
+            return True
+        self._proxy_born = generation()
+        self._local_seed(seed)
+        _point_exits(self, functools.partial(_leave_by, reference))
+        return _close_free(self)
+
+    def _local_inherited(self, why: object) -> None:
+        """It is as it was at the fork, as in `threading`: the child may be inside its parent's `with`."""
+
+    # --- what can be read
+
+    @property
+    def fence(self) -> int | None:
+        share(self)
+        return self.fence
+
+    def _at_fork_reinit(self) -> None:
+        if is_local(self):
+            self._local_lock._at_fork_reinit()
+        elif is_inherited(self._proxy_born):
+            # Left to whoever comes first, and this child wants one of its own.
+            self._local_lock._at_fork_reinit()
+            _reopen(self)
+        else:
+            _gone(self)._at_fork_reinit(self)
+
+
+# --- Calls that may be under way while the lock moves. They are no methods: its class may be the shared one by now.
+
+
+def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, taken: bool = False) -> bool:
+    """Not at once: somebody is inside, or the lock has been shared, or it is used for the first time."""
+    try:
+        if lock._local_taker is _NOT_YET:
+            _begin(lock)
+        until = monotonic() + timeout if blocking and timeout >= 0 else None
+        left, look = timeout, LOOK_S
+        while not taken and is_local(lock):
+            most = min(look, left) if until is not None else look if blocking else -1
+            for taken in map(lock._local_lock.acquire, (blocking,), (most,)):
+                break
+            if not taken and until is not None:
+                left = max(0.0, until - monotonic())
+            if not taken and (not blocking or left == 0) and is_local(lock):
+                return False
+            look = min(2 * look, LOOK_S_MAX)
+        if taken and not is_local(lock):
+            taken = _is_counted(lock)
+        if taken:
+            return taken
+    except BaseException:
+        if taken:
+            _back_out(lock)
+        raise
+    return bool(_gone(lock).acquire(lock, blocking, left))
+
+
+def _begin(lock: LocalOwnable) -> None:
+    """The first use. If nobody else shares it by name, that may be worth a word."""
+    if has_complaint(lock):
+        lock._proxy_complain()
+    lock._local_taker = map(lock._local_lock.acquire, _AT_ONCE)
+
+
+def _is_counted(lock: LocalOwnable) -> bool:
+    """We have taken the local lock, and it is closed. Whether we are inside all the same: it closed on
+    us.
+    """
+    door, holder = lock._local_door, _holder(lock)
+    counted = door.closed_on() == holder and door.claim()
+    if isinstance(lock, RLock):
+        _let_go(lock)
+    else:
+        with contextlib.suppress(RuntimeError):  # any thread may release a Lock
+            lock._local_lock.release()
+    return bool(counted)
+
+
+def _let_go(lock: LocalOwnable) -> None:
+    """Gives up the local RLock, which counts no more, so that whoever waits for it goes on to the group."""
+    if lock._local_door.closed_on().ident == _thread.get_ident():
+        lock._local_door.claim()
+    if lock._local_lock._is_owned():
+        lock._local_lock._release_save()
+
+
+def _back_out(lock: LocalOwnable) -> None:
+    """An interrupt has come after the local lock was taken."""
+    if is_local(lock) or _is_counted(lock):
+        _leave(lock)
+
+
+def _leave(lock: LocalOwnable, *error: Any) -> None:
+    """The way out while the lock moves, and after, for whoever has come in before."""
+    leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock
+    leave(lock, lambda: _gone(lock).__exit__(lock, *error) if error else _gone(lock).release(lock))
+
+
+def _leave_lock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
+    if is_local(lock):
+        lock._local_lock.release()
+        if not is_local(lock):
+            _check(lock)
+        return
+    counted = _claim(lock)
+    try:
+        in_group()
+    finally:
+        if counted:
+            lock._local_lock.release()
+
+
+def _leave_rlock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
+    before = _holder(lock)
+    if is_local(lock):
+        lock._local_lock.release()
+        if is_local(lock):
+            return
+        if lock._local_door.closed_on() != before:  # the move has seen this release
+            _let_go(lock)
+            return
+    _let_go(lock)
+    in_group()
+
+
+def _leave_by(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
+    """The same for a lock that nobody was inside of: it has its ways out, which must not keep it alive."""
+    lock = reference()
+    if lock is not None:
+        _leave(lock, *error)
+
+
+def _check(lock: LocalOwnable) -> None:
+    """The group's Lock is held for whoever has the local one. If nobody has, it is free."""
+    if lock._local_lock.acquire(False):
+        try:
+            if _claim(lock):
+                _gone(lock).release(lock)
+        finally:
+            lock._local_lock.release()
+
+
+def _claim(lock: LocalOwnable) -> bool:
+    """Of a Lock that is local no more: whether it is this thread that takes over the group's."""
+    return lock._local_door.closed_on() is _ANYBODY and bool(lock._local_door.claim())
+
+
+def _gone(lock: LocalOwnable) -> Any:
+    """It is local no more: the class whose methods to go on with."""
+    if isinstance(lock, Local):
+        with sharing:
+            if isinstance(lock, Local):
+                _become(lock)
+    return lock._local_shared
+
+
+# --- The steps of a move. No methods either: a signal handler that uses the lock may take the last one in between.
+
+
+def _holder(lock: LocalOwnable) -> Holder:
+    if isinstance(lock, RLock):
+        return holder_of(lock._local_lock)
+    return _ANYBODY if lock._local_lock.locked() else NOBODY
+
+
+def _point_exits(lock: LocalOwnable, to: Callable[..., None]) -> None:
+    lock._local_exit.__call__ = lock._local_release.__call__ = to
+
+
+def _close_free(lock: LocalOwnable) -> bool:
+    """Closes the local object if nobody is inside, and says so."""
+    door = lock._local_door = Door()
+    return _holder(lock) is NOBODY and door.close(NOBODY)
+
+
+def _close_held(lock: LocalOwnable) -> None:
+    """Closes the local object on whoever is inside, unless he leaves meanwhile. He has the group's lock then."""
+    owner, depth = _holder(lock)
+    if not depth:
+        return
+    twin, token = lock._local_twin(), token_of(owner) if owner else token_of_anybody()
+    if isinstance(lock, RLock):
+        fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, soon_s())
+        release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
+    else:
+        fence, session = twin._ask("acquire", (True, token), ACQUIRE, soon_s())
+        release = "release", (fence,)
+    if not session or fence is False:
+        raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
+    try:
+        lock._local_become(twin)
+        while is_local(lock):
+            door = lock._local_door = Door()
+            inside = _holder(lock)
+            if inside is NOBODY or inside.ident != owner:
+                break
+            twin._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
+            door.close(inside)
+    finally:
+        if is_local(lock):
+            twin._proxy_holds.forget_all()
+            twin._ask(*release, RELEASE)
+
+
+def _wait_for_turn(lock: LocalOwnable) -> None:
+    """It changes hands faster than the group answers. While this thread has it, the local object closes on nobody."""
+    taken = False
+    try:
+        for taken in map(lock._local_lock.acquire, (True,), (TURN_S,)):
+            break
+        if taken and is_local(lock) and _holder(lock).depth == 1:
+            door = Door()
+            door.close(NOBODY)
+            lock._local_door = door
+    finally:
+        if taken:
+            with contextlib.suppress(RuntimeError):  # a signal handler has let go of it
+                lock._local_lock.release()
+
+
+def _reopen(lock: LocalOwnable) -> None:
+    """It stays local after all."""
+    lock._local_exit.__call__, lock._local_release.__call__ = lock._local_lock.__exit__, lock._local_lock.release
+    lock._local_stay()
+    lock._local_door = None
+
+
+def _become(lock: LocalOwnable) -> None:
+    """The last step: nothing of it is local any more."""
+    Local._local_known(lock)
+    with contextlib.suppress(AttributeError):  # a signal handler has done it
+        _point_exits(lock, functools.partial(_leave, lock))  # for who has them already
+        lock.__class__ = lock._local_shared
+        del lock._local_exit, lock._local_release
+    forget(weakref.ref(lock))
+
+
+class LocalLock(LocalOwnable, Lock, shared=Lock):
+    """A private Lock."""
+
+    __slots__ = ()
+    _local_make: ClassVar[Any] = _thread.allocate_lock
+
+    def locked(self) -> bool:
+        locked = self._local_lock.locked()
+        return bool(locked if is_local(self) else _gone(self).locked(self))
+
+    def __repr__(self) -> str:
+        state = "locked" if self._local_lock.locked() else "unlocked"
+        if not is_local(self):
+            return str(_gone(self).__repr__(self))
+        return f"<{state} dthreading.Lock object {self._proxy_place()}>"
+
+
+class LocalRLock(LocalOwnable, RLock, shared=RLock):
+    """A private RLock."""
+
+    __slots__ = ()
+    _local_make: ClassVar[Any] = _thread.RLock
+
+    def locked(self) -> bool:
+        holder = _holder(self)
+        return bool(holder.depth if is_local(self) else _gone(self).locked(self))
+
+    # --- what Condition and concurrent.futures ask of an RLock
+
+    def _is_owned(self) -> bool:
+        owned = self._local_lock._is_owned()
+        return bool(owned if is_local(self) else _gone(self)._is_owned(self))
+
+    def _recursion_count(self) -> int:
+        depth = _holder(self).depth if self._local_lock._is_owned() else 0
+        return depth if is_local(self) else int(_gone(self)._recursion_count(self))
+
+    def _release_save(self) -> tuple[int, int]:
+        if is_local(self):
+            count, owner = self._local_lock._release_save()
+            if is_local(self) or self._local_door.closed_on().ident != owner:
+                return count, owner
+        _let_go(self)
+        count, fence = _gone(self)._release_save(self)
+        return count, fence
+
+    def _acquire_restore(self, state: tuple[int, int]) -> None:
+        for _ in range(state[0]):
+            self.acquire()
+
+    def __repr__(self) -> str:
+        owner, depth = _holder(self)
+        if not is_local(self):
+            return str(_gone(self).__repr__(self))
+        state = "locked" if depth else "unlocked"
+        return f"<{state} dthreading.RLock object owner={owner} count={depth} {self._proxy_place()}>"

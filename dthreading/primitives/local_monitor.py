@@ -1,0 +1,309 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The base of local objects other than locks: the standard library's own, around a `Monitor` that can be closed.
+
+All of them keep their state under one lock and wait on conditions over it. A `Monitor` is such a condition. Once it is
+closed, whoever comes or waits hears `Moved`, and goes on in the group with the time that is left.
+
+Who waits for an event or at a barrier must not miss what happens while he is on his way there: a flag that is up for a
+moment, a reset. So the move begins his call in the group for him, before anybody else can reach the object there.
+"""
+
+# ruff: noqa: B007, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
+
+from __future__ import annotations
+
+import _thread
+import functools
+import itertools
+import operator
+import threading as _threading
+import time
+import weakref
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.connection import runtime
+from dthreading.connection.os_calls import monotonic
+from dthreading.connection.thread_ids import token_of
+from dthreading.errors import GroupUnreachable
+from dthreading.primitives.interpreter import WayOut
+from dthreading.primitives.local import Local, forget, has_complaint, homes, moving, on_its_way, sharing, soon_s
+from dthreading.session.calls import WAIT_EVENT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading.session.calls import CallPolicy
+
+__all__ = ["Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
+
+
+BUSY_S: Final = 5.0
+"""Longer than that no call keeps the lock of what it uses, however busy the machine is."""
+
+LOOK_S: Final = 1e-4
+
+
+class Sleeper:
+    """A thread that waits in a monitor."""
+
+    turned_out = False
+    gone = False
+    call: tuple[Any, Any] | None = None
+    """The client and the call that a move has begun for this thread."""
+
+    def __init__(self) -> None:
+        self.ident = _thread.get_ident()
+
+    def leave(self) -> None:
+        """It will not wait for a call, or no longer."""
+        self.gone = True
+        begun, self.call = self.call, None
+        if begun is not None:
+            begun[0].leave(begun[1])
+
+
+class Moved(Exception):
+    """The object went to the group while a call of it was under way.
+
+    Whoever catches it goes on behind the `except`: inside, it would be shown with each error that comes of the call.
+    """
+
+    remaining: float | None = None
+    """Of the time of a call that has waited: each of its waits is given what the one before has left."""
+    sleeper: Sleeper | None = None
+    """Of a call that has waited."""
+
+    def left(self, timeout: float | None) -> float | None:
+        """Of the time that the call was given."""
+        return timeout if self.remaining is None else self.remaining
+
+
+class Monitor(_threading.Condition):
+    """A condition that can be closed.
+
+    Args:
+        lock: the one that others of the same object have, too.
+        lets_go: whether to be notified is what one waits for, as with an event: who was, before it closed, is let go.
+            Others look again then what is there, and that is elsewhere.
+
+    """
+
+    def __init__(self, lock: Any = None, *, lets_go: bool = False) -> None:
+        self.lock = _thread.allocate_lock() if lock is None else lock
+        super().__init__(self.lock)
+        self._room_taker = map(self.lock.acquire, itertools.repeat(True))
+        self._room_leave = self.lock.__exit__
+        self._room_lets_go = lets_go
+        self._room_sleepers: dict[Any, Sleeper] = {}
+        self._room_stays: Callable[[], Exception] | None = None
+        """What `closed` is but for a move."""
+        self.turned_out: list[Sleeper] = []
+        """Who waited when it closed, in order."""
+        self.closed: Callable[[], Exception] | None = None
+        """What whoever comes hears."""
+
+    def close(self, why: Callable[[], Exception]) -> None:
+        """From here on, with the lock held."""
+        if why is not Moved:
+            self._room_stays = why
+        self.closed = why
+        self.turned_out = [self._room_sleepers[waiter] for waiter in self._waiters]  # type: ignore[attr-defined]
+        try:
+            self._room_turn_out()
+        except BaseException:  # an interrupt must not leave some of them asleep
+            self._room_turn_out()
+            raise
+
+    def _room_turn_out(self) -> None:
+        for sleeper in self.turned_out:
+            sleeper.turned_out = True
+        self.notify_all()
+
+    def open(self) -> None:
+        """The object stays after all; whoever was turned out comes again."""
+        self.closed = self._room_stays
+        for sleeper in self.turned_out:
+            sleeper.leave()
+
+    def check(self) -> None:
+        """Raises what whoever comes hears, if it is closed."""
+        if self.closed is not None:
+            raise self._room_refusal()
+
+    def __enter__(self) -> bool:
+        taken = False
+        try:
+            for taken in self._room_taker:
+                break
+            if self.closed is None:
+                return taken
+        except BaseException:
+            if taken:
+                self.lock.release()
+            raise
+        self.lock.release()
+        raise self._room_refusal()
+
+    if not TYPE_CHECKING:
+        __exit__ = WayOut(operator.attrgetter("_room_leave"))
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """As the standard library's. But no notification is lost on who is interrupted, or late, as it comes."""
+        self.check()
+        begun = 0.0 if timeout is None else monotonic()
+        waiter = _thread.allocate_lock()
+        waiter.acquire()
+        sleeper = self._room_sleepers[waiter] = Sleeper()
+        self._waiters.append(waiter)  # type: ignore[attr-defined]
+        self.lock.release()
+        notified = False
+        try:
+            if timeout is None:
+                notified = waiter.acquire()
+            else:
+                notified = waiter.acquire(True, timeout) if timeout > 0 else waiter.acquire(False)
+        except BaseException:
+            sleeper.leave()
+            if self._room_back(waiter, notified=notified):
+                self.notify()
+            raise
+        notified = self._room_back(waiter, notified=notified)
+        if sleeper.turned_out or (self.closed is not None and not self._room_lets_go):
+            raise self._room_refusal(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
+        return notified
+
+    def _room_refusal(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
+        error = (self.closed or Moved)()
+        if isinstance(error, Moved):
+            error.sleeper, error.remaining = sleeper, remaining
+        return error
+
+    def _room_back(self, waiter: Any, *, notified: bool) -> bool:
+        """Holds the lock again. Whether there was a notification after all."""
+        self.lock.acquire()
+        notified = notified or waiter.acquire(False)
+        if waiter in self._waiters:  # type: ignore[attr-defined]
+            self._waiters.remove(waiter)  # type: ignore[attr-defined]
+        del self._room_sleepers[waiter]
+        return notified
+
+
+class Monitored(Local):
+    """An object whose state is in monitors. Its class says which, and how what is in them comes into the group."""
+
+    __slots__ = ()
+
+    def _local_open(self, local: Any) -> None:
+        """The last step of its constructor."""
+        self._local = local
+        if has_complaint(self):
+            self._local_close()  # whoever uses it first hears of that
+        homes.add(weakref.ref(self, forget))
+
+    def _local_monitors(self) -> tuple[Monitor, ...]:
+        """All of them, over one lock."""
+        return (self._local._cond,)
+
+    def _local_is_new(self) -> bool:
+        """Whether it is as it was made, so that nothing has to be put into the group. With the lock held."""
+        raise NotImplementedError
+
+    def _local_fill(self) -> None:
+        """Puts what is in its monitors, which are closed, into the group."""
+        raise NotImplementedError
+
+    def _local_close(self, *, if_new: bool = False) -> bool:
+        """Nobody comes or waits from here on, unless it has to be new for that and is not."""
+        monitors = self._local_monitors()
+        _wait_for_others(monitors[0].lock)
+        with monitors[0].lock:
+            if if_new and not self._local_is_new():
+                return False
+            for monitor in monitors:
+                monitor.close(Moved)
+        return True
+
+    def _local_line_up(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
+        """Begins `wait` in the group for those who were turned out, each in his own name."""
+        client = runtime.client()
+        for sleeper in self._local._cond.turned_out:
+            if not sleeper.gone:
+                call = client.begin(self._proxy_target, "wait", (*arguments, token_of(sleeper.ident)), policy)
+                sleeper.call = client, call
+                client.is_parked(call)
+            if sleeper.gone:  # perhaps just now
+                sleeper.leave()
+
+    def _local_reopen(self) -> None:
+        for monitor in self._local_monitors():
+            monitor.open()
+
+    def _local_move(self) -> None:
+        if has_complaint(self):
+            self._local_use()
+        try:
+            twin = self._local_twin()
+            attach(twin)
+            self._local_become(twin)
+            moving[id(self)] = twin
+            self._local_close()
+            self._local_fill()
+            self.__class__ = self._local_shared
+        except BaseException:
+            if isinstance(self, Local):
+                self._local_reopen()
+                self._local_stay()
+            raise
+        finally:
+            moving.pop(id(self), None)
+
+    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
+        """What is new need not be put anywhere, and is attached to with all the others."""
+        self._local_known()
+        if not self._local_close(if_new=True):
+            return False
+        self.__class__ = self._local_shared
+        forget(reference)
+        return True
+
+    def _local_use(self) -> None:
+        """For the first time, and that is worth a word."""
+        self._local_reopen()
+        self._proxy_complain()
+
+
+def _wait_for_others(lock: Any) -> None:
+    """A signal handler may share what its own thread is in the middle of using: to wait for that would be for ever."""
+    until = monotonic() + BUSY_S
+    while isinstance(lock, _thread.LockType) and lock.locked():
+        if monotonic() > until:
+            raise RuntimeError("it cannot be shared in the middle of one of its own calls")
+        time.sleep(LOOK_S)
+
+
+def attach(twin: Any) -> None:
+    if not twin._ask(*twin._proxy_probe, WAIT_EVENT, soon_s()).session:
+        raise GroupUnreachable(f"{twin._proxy_target} cannot be shared: the group does not answer")
+
+
+def moved_to(proxy: Any) -> Any:
+    """Who has the methods to go on with, for a call that has heard `Moved`."""
+    if not isinstance(proxy, Monitored):
+        return proxy
+    with sharing:
+        if isinstance(proxy, Monitored):
+            if has_complaint(proxy):
+                proxy._local_use()
+            elif on_its_way(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
+                return _InTheGroup(proxy)
+        return proxy
+
+
+class _InTheGroup:
+    """The shared methods of an object that is not of their class yet."""
+
+    def __init__(self, proxy: Monitored) -> None:
+        self._proxy = proxy
+
+    def __getattr__(self, name: str) -> Any:
+        return functools.partial(getattr(self._proxy._local_shared, name), self._proxy)

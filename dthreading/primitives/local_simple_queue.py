@@ -1,0 +1,218 @@
+# SPDX-License-Identifier: Apache-2.0
+"""SimpleQueue while local. A finalizer or signal handler may put in the middle of any call of it, and in the middle of
+its move, so `put` takes no lock: it looks afterwards whether that was still the right place. `get` takes one, or it
+might get what was put late, ahead of the items that are on their way to the group.
+"""
+
+# ruff: noqa: TRY301 - whoever leaves the line, for whatever reason, passes on what he was woken for
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+from collections import deque
+from itertools import repeat
+from queue import Empty
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.connection import runtime
+from dthreading.connection.os_calls import monotonic
+from dthreading.primitives import large_items
+from dthreading.primitives.interpreter import in_one_step
+from dthreading.primitives.local import on_its_way, sharing
+from dthreading.primitives.local_monitor import Monitored, Moved, moved_to
+from dthreading.primitives.proxy import timeout_in_seconds
+from dthreading.primitives.simple_queue import SimpleQueue
+from dthreading.session.calls import PUT_SIMPLE
+from dthreading.wire.values import encode_item
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["LocalSimpleQueue"]
+
+_NOTHING: Final = object()
+
+
+def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
+    """All of them, each in the step that takes it out."""
+    with contextlib.suppress(IndexError):
+        in_one_step(repeat(items.popleft), into)
+
+
+class Line:
+    """Items, and those who wait for one. Once closed it stays so: a queue that does not move after all gets another."""
+
+    __slots__ = ("closed", "items", "leaving", "taking", "waiting")
+
+    def __init__(self) -> None:
+        self.items: deque[Any] = deque()
+        self.leaving: list[Any] = []
+        """Those that were taken out to be sent."""
+        self.waiting: deque[Any] = deque()
+        self.taking = _thread.RLock()
+        self.closed: Callable[[], Exception] | None = None
+        """What whoever comes hears."""
+
+    def wake(self) -> None:
+        """Somebody who waits looks again."""
+        with contextlib.suppress(IndexError):
+            self.waiting.popleft().release()
+
+    def close(self, why: Callable[[], Exception]) -> None:
+        """From here on. What somebody is just putting comes in all the same."""
+        with self.taking:
+            self.closed = why
+        while self.waiting:
+            self.wake()
+
+    def get(self, waits: bool, seconds: float | None) -> Any:
+        """The first item."""
+        begun = monotonic() if seconds else 0.0
+        waiter: Any = None
+        try:
+            while True:
+                with self.taking:
+                    try:
+                        item = self.items.popleft() if self.closed is None else _NOTHING
+                    except IndexError:
+                        item = _NOTHING
+                if item is not _NOTHING:
+                    if self.waiting and self.items:
+                        self.wake()  # who was woken for that one may have come too late, or not have slept yet
+                    return item
+                if self.closed is not None:
+                    moved = self.closed()
+                    if seconds and isinstance(moved, Moved):
+                        moved.remaining = max(0.0, seconds - (monotonic() - begun))
+                    raise moved
+                if not waits:
+                    raise Empty
+                left = -1.0 if seconds is None else max(0.0, seconds - (monotonic() - begun))
+                waits = left != 0  # else it looks once more
+                waiter = _thread.allocate_lock()
+                self._sleep(waiter, left)
+        except BaseException:
+            self._leave(waiter)
+            if self.items:
+                self.wake()  # it may have been woken for what is there, and takes nothing
+            raise
+
+    def _sleep(self, waiter: Any, most_s: float) -> None:
+        """Until something may have come."""
+        waiter.acquire()
+        self.waiting.append(waiter)
+        if not self.items and self.closed is None:
+            waiter.acquire(True, most_s)
+        self._leave(waiter)
+
+    def _leave(self, waiter: Any) -> None:
+        with contextlib.suppress(ValueError):
+            self.waiting.remove(waiter)
+
+
+class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
+    """A private SimpleQueue."""
+
+    _local: Line
+
+    def _local_begin(self) -> None:
+        self._local_open(Line())
+
+    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
+        # As in the shared one: up to here no object was made that the garbage collector counts.
+        line = self._local
+        line.items.append(item)
+        if line.waiting:
+            line.wake()
+        if line.closed is not None and _takes_back(self, line, item):
+            _elsewhere(self, line).put(item)
+
+    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+        line, seconds = self._local, None
+        if block and timeout is not None:
+            if timeout < 0:
+                raise ValueError("'timeout' must be a non-negative number")
+            seconds = timeout_in_seconds(timeout)
+        elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
+            try:
+                with line.taking:
+                    if line.closed is None:
+                        return line.items.popleft()
+            except IndexError:
+                pass
+        try:
+            return line.get(bool(block) and seconds != 0, seconds)
+        except Moved as moved:
+            timeout = moved.left(timeout)
+        return moved_to(self).get(block, timeout)
+
+    def qsize(self) -> int:
+        line = self._local
+        size = len(line.items)
+        return size if line.closed is None else int(_elsewhere(self, line).qsize())
+
+    def _peek(self, operation: str, *arguments: Any) -> Any:
+        return self.qsize() if operation == "qsize" else super()._peek(operation, *arguments)
+
+    # --- the move
+
+    def _local_close(self, *, if_new: bool = False) -> bool:
+        line = self._local
+        line.close(Moved)
+        if if_new and line.items:
+            self._local_reopen()
+            return False
+        return True
+
+    def _local_reopen(self) -> None:
+        """Whoever is on the way to the former line comes here."""
+        former, line = self._local, Line()
+        if former.closed is not None:
+            line.items.extend(former.leaving)
+            pour(former.items, line.items)
+            self._local = line
+            pour(former.items, line.items)
+
+    def _local_fill(self) -> None:
+        line, token, sent = self._local, runtime.thread_token(), 0
+        while line.items:  # and after that nothing is called before it is shared
+            pour(line.items, line.leaving)
+            items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
+            sent += len(items)
+            each = [(False, large_items.send(self, item), None, token) for item in items]
+            runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
+
+    def _local_inherited(self, why: object) -> None:
+        """As with the other queues."""
+        self._local = Line()
+        self._local.close(
+            functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
+        )
+
+
+# --- Calls that may be under way while it moves. They are no methods: its class may be the shared one by now.
+
+
+def _elsewhere(queue: Any, line: Line) -> Any:
+    """Who has the methods to go on with, as that line is closed."""
+    assert line.closed is not None
+    why = line.closed()
+    if not isinstance(why, Moved):
+        raise why
+    return moved_to(queue)
+
+
+def _takes_back(queue: Any, line: Line, item: Any) -> bool:
+    """That was just put where nobody may look any more. False: somebody has looked since, or will."""
+    with sharing:
+        if on_its_way(queue) is not None:
+            return False  # it is this very thread that moves it, and it looks last whether anything has come
+        rest: deque[Any] = deque()
+        pour(line.items, rest)
+        place = next((place for place, other in enumerate(rest) if other is item), None)
+        if place is not None:
+            del rest[place]
+        line.items.extendleft(reversed(rest))
+        return place is not None

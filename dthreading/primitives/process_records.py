@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What this process knows of an object, by whichever proxy: one record of each kind. A forked child begins it anew."""
+
+from __future__ import annotations
+
+import _thread
+import os
+import weakref
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from dthreading.connection.deadlock_reports import takers
+from dthreading.connection.runtime import client, forking_thread
+from dthreading.connection.session_events import holders
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from dthreading.session.calls import Target
+
+__all__ = ["Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
+
+
+class Record:
+    """That of one object. It ends with the last proxy, unless something stands in it and a new one may come.
+
+    Args:
+        outlives_proxies: whether one may.
+
+    """
+
+    __slots__ = ("__weakref__", "_outlives_proxies")
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        self._outlives_proxies = outlives_proxies
+
+    def has(self, session: int) -> bool:
+        """Whether what stands in it may have been given to this session."""
+        del session
+        return True
+
+    def takers(self, session: int) -> dict[int, int]:
+        """By thread, how many it has taken in that session; nobody where that is not known. It never waits."""
+        del session
+        return {}
+
+    def forget_all(self) -> None:
+        """Nothing stands in it any more."""
+        raise NotImplementedError
+
+    def stop_keeping(self) -> None:
+        """If this process keeps the object, it goes back to the group."""
+
+    def leave_to_parent(self, forker: int) -> None:
+        """In a forked child, which has nothing. `forker`: the thread that it goes on with, as the parent knows it."""
+        raise NotImplementedError
+
+
+R = TypeVar("R", bound=Record)
+
+outliving: Final[set[Record]] = set()
+"""Keeps those in which something stands, and to which a new proxy may come."""
+
+holders.append(lambda session: any(record.has(session) for record in list(outliving)))
+
+_known: Final[weakref.WeakValueDictionary[tuple[type, str, str], Record]] = weakref.WeakValueDictionary()
+_knowing: Final = _thread.RLock()  # a finalizer or signal handler may use an object for the first time inside another's
+
+
+def record_of(kind: type[R], target: Target) -> R:
+    """The one of that kind for this object."""
+    place = kind, target.namespace, target.name
+    with _knowing:
+        known = _known.get(place)
+        if known is None:
+            known = _known[place] = kind(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
+        return cast("R", known)
+
+
+def _takers(namespace: str, name: str, session: int) -> dict[int, int]:
+    records = [_known.get((kind, namespace, name)) for kind in Record.__subclasses__()]
+    return {thread: n for record in records if record is not None for thread, n in record.takers(session).items()}
+
+
+takers.append(_takers)
+
+
+def is_own(session: int) -> bool:
+    """Whether a session on record is, or was, the caller's. A local group of tests plays several processes in one."""
+    has_had = getattr(client(), "has_had", None)
+    return has_had is None or has_had(session)
+
+
+def forget_all() -> None:
+    """The process has nothing: its group has gone."""
+    for record in list(_known.values()):
+        record.forget_all()
+
+
+def stop_keeping() -> None:
+    """All locks that this process keeps go back."""
+    for record in list(_known.values()):
+        record.stop_keeping()
+
+
+def _leave_to_parent() -> None:
+    _knowing._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
+    for record in list(_known.values()):
+        record.leave_to_parent(forking_thread())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leave_to_parent)

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is looked at besides the types of a word's fields: may we say it, and does what a replica says mean anything.
+
+A replica ends a connection on which a frame comes that it does not take, and a session says again on the next one all
+that was not answered. So such a frame would end one connection after the other, and nobody of this process would be
+served any more. It has to be its caller's error, before it is kept or sent.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dthreading.errors import LimitExceeded, ProtocolError
+from dthreading.session.calls import CallSlot, PendingCall, Target
+from dthreading.wire import messages as wire
+from dthreading.wire.codec import TAGS, decode_undisturbed, encode, pack_call
+from dthreading.wire.framing import frame
+from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX
+
+__all__ = [
+    "CALL_TAG", "again", "arrival", "attach", "check_opened", "check_reply", "is_forbidden", "is_sound", "unattached",
+    "word",
+]  # fmt: skip
+
+CALL_TAG: Final = 15
+_ATTACH_TAG: Final = 13
+_ACKNOWLEDGE_TAG: Final = 17
+assert TAGS[CALL_TAG] is wire.Call
+assert TAGS[_ATTACH_TAG] is wire.Attach
+assert TAGS[_ACKNOWLEDGE_TAG] is wire.Acknowledge
+
+_TTL_MS_MAX: Final = 1 << 53
+"""More than any group grants, and few enough to be counted in a float."""
+
+_OK: Final = int(wire.Status.OK)
+_PARKED: Final = int(wire.Status.PARKED)
+_UNQUESTIONED_BYTES: Final = min(COMMAND_BYTES_MAX, ELEMENTS_MAX)
+"""What is no longer than this breaks neither limit."""
+
+
+def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
+    """The frame of a message with a caller's values in it, its tag first. `sure`: they nest no deeper than they may.
+
+    Raises:
+        LimitExceeded: no replica would take it.
+        TypeError: and UnicodeEncodeError: something in it cannot travel.
+
+    """
+    body = pack_call(fields)
+    size = len(body)
+    if sure and size <= _UNQUESTIONED_BYTES:
+        return frame(body)
+    if size > COMMAND_BYTES_MAX:
+        raise LimitExceeded(f"a call of {size} bytes; COMMAND_BYTES_MAX = {COMMAND_BYTES_MAX} is the most")
+    if not sure or size > ELEMENTS_MAX:
+        # As a replica would look at it; what is shorter cannot have too many elements.
+        try:
+            decode_undisturbed(body)
+        except ProtocolError as error:
+            raise LimitExceeded(f"a call that no replica would take: {error}") from None
+    return frame(body)
+
+
+def attach(session: int, handle: int, target: Target) -> bytes:
+    """From here on that handle means the target."""
+    return word((_ATTACH_TAG, session, handle, *target.described()), sure=False)
+
+
+def arrival(session: int, call_slot: int, number: int) -> bytes:
+    """The answer to that call is here."""
+    return frame(pack_call((_ACKNOWLEDGE_TAG, session, ((call_slot, number),))))
+
+
+def again(session: int, call_slot: CallSlot) -> list[bytes]:
+    """What is said again of that call slot on another connection."""
+    said: list[bytes] = []
+    if call_slot.undo is not None:
+        said.append(_withdraw(session, call_slot.index, call_slot.undo, undo=True))
+    call = call_slot.pending
+    if call is not None:
+        call.sent = True
+        said.append(call.frame)
+        if call.withdrawn:
+            # After its call, never instead of it: a Condition.wait that was not seen has not given up the lock.
+            said.append(_withdraw(session, call_slot.index, call, undo=False))
+    return said
+
+
+def _withdraw(session: int, call_slot: int, call: PendingCall, *, undo: bool) -> bytes:
+    return frame(encode(wire.Withdraw(session, call_slot, call.number, undo)))
+
+
+def check_opened(opened: wire.Opened) -> None:
+    """Raises ProtocolError for a session or a lease that cannot be."""
+    if opened.session < 1 or not 0 < opened.ttl_ms <= _TTL_MS_MAX:
+        raise ProtocolError("it has opened a session that cannot be")
+
+
+def check_reply(reply: wire.Reply) -> None:
+    """Raises ProtocolError for a reply that means nothing."""
+    if not is_sound(reply):
+        raise ProtocolError("it has sent a reply that means nothing")
+
+
+def is_forbidden(reply: wire.Reply) -> bool:
+    """Whether our grant does not include the object: then it was not attached either."""
+    return reply.status == wire.Status.ERROR and reply.value[0] == "not_allowed"
+
+
+def unattached(reply: wire.Reply) -> int:
+    """The handle that was refused because there are too many objects already; 0: that is not what it says."""
+    if reply.status != wire.Status.ERROR or reply.value[0] != "limit":
+        return 0
+    details = reply.value[2]
+    return details[0] if len(details) == 1 and type(details[0]) is int else 0
+
+
+def is_sound(reply: wire.Reply) -> bool:
+    """False: it has no known status, or a value that does not fit that status."""
+    status = reply.status
+    if status == _OK:
+        return True
+    value = reply.value
+    if status == _PARKED:
+        return value is None or (type(value) is tuple and len(value) == 1)
+    is_error = isinstance(value, tuple) and tuple(map(type, value)) == (str, str, tuple)
+    return status == wire.Status.ERROR and is_error

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Pickles in which a replicated class's own classes and functions stand by name: each side finds them in its own way.
+
+Hosts write them, and load those that hosts have written. Nothing that a client has sent is loaded as a pickle.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from dthreading.wire.classes.instance_parts import begun, filled, is_misread, taken_apart
+from dthreading.wire.exception_pickles import reduced
+
+__all__ = ["PROTOCOL", "Pickler", "known", "loads"]
+
+PROTOCOL: Final = 5
+
+
+def known(name: str) -> Any:
+    """Stands in pickles, also in stored ones, for `find` of `loads`."""
+    raise pickle.UnpicklingError(f"{name} is known to a replicated class alone")
+
+
+class Pickler(pickle.Pickler):
+    """Makes one pickle after the other.
+
+    Args:
+        names: by identity, what stands there by name.
+
+    """
+
+    def __init__(self, names: Mapping[int, str]) -> None:
+        self.buffer = io.BytesIO()
+        self.names = names
+        self.kinds: dict[type, bool] = {}
+        """The classes whose instances it has met, and whether it takes those apart itself."""
+        super().__init__(self.buffer, PROTOCOL)
+
+    def dumps(self, value: Any) -> bytes:
+        """As `pickle.dumps`."""
+        try:
+            self.dump(value)
+            return self.buffer.getvalue()
+        finally:
+            self.forget()
+
+    def forget(self) -> None:
+        """The next pickle has nothing to do with the last one."""
+        self.memo = {}  # and is as small as at first
+        self.buffer.seek(0)
+        self.buffer.truncate()
+
+    def reducer_override(self, value: Any) -> Any:
+        """See `pickle`."""
+        name = self.names.get(id(value))
+        if name is not None:
+            return known, (name,)
+        return reduced(value, with_context=False) if isinstance(value, BaseException) else self.reduce(value)
+
+    def reduce(self, value: Any) -> Any:
+        """The same for all else. Of a function that makes defaults the other side knows nothing."""
+        if isinstance(value, defaultdict) and not isinstance(value.default_factory, type):
+            return defaultdict, (), None, None, iter(value.items())
+        return self.instance(value)
+
+    def instance(self, value: Any) -> Any:
+        """The same for what may be of a user's class."""
+        kind = type(value)
+        if kind not in self.kinds:
+            self.kinds[kind] = is_misread(kind, self.names)
+        return (begun, *taken_apart(value), None, None, filled) if self.kinds[kind] else NotImplemented
+
+
+class Unpickler(pickle.Unpickler):
+    """The inverse."""
+
+    find: Callable[[str], Any]
+
+    def find_class(self, module: str, name: str) -> Any:
+        return self.find if name == "known" and module == __name__ else super().find_class(module, name)
+
+
+def loads(data: bytes, find: Callable[[str], Any]) -> Any:
+    """The first pickle in `data`. Those that follow have its memo, and say more of what is in it."""
+    unpickler = Unpickler(file := io.BytesIO(data))
+    unpickler.find = find
+    value = unpickler.load()
+    while file.tell() < len(data):
+        unpickler.load()
+    return value

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which program a process runs, and whether the same file is loaded in another one: each calls its own `__main__`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import NamedTuple
+
+from dthreading.wire.module_names import module_name, readable
+
+__all__ = ["Started", "find_started", "is_started"]
+
+
+class Started(NamedTuple):
+    """What a process calls `__main__`, as others know it."""
+
+    name: str
+    file: str
+    """"" where the program was typed or piped in."""
+
+    @classmethod
+    def here(cls) -> Started:
+        """That of this process."""
+        main = sys.modules.get("__main__")
+        return cls(module_name(vars(main)) or "__main__", readable(_file_of(main))) if main else cls("__main__", "")
+
+
+def find_started(started: Started) -> str | None:
+    """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
+    # A file that isn't on this machine is another one's: there it may lie elsewhere, so its name has to do.
+    is_away = bool(started.file) and not os.path.exists(started.file)
+    path = os.path.splitext(started.file)[0].replace("\\", "/")  # it may be a path of Windows
+    for key in ("__main__", started.name, *sys.modules.copy()):
+        module = sys.modules.get(key)
+        if module is None:
+            continue
+        if is_away:
+            name = module_name(vars(module)) if key == "__main__" else key
+            if name and (name == started.name or path.endswith(f"/{name.replace('.', '/')}")):
+                return key
+        elif (started.file or key == "__main__") and _is_same(_file_of(module), started.file):
+            return key
+    return None
+
+
+def is_started(name: str) -> bool:
+    """Whether importing the module `name` would run this process's own program a second time."""
+    main = sys.modules.get("__main__")
+    if name in sys.modules or main is None or module_name(vars(main)) != name:
+        return False
+    from importlib.util import find_spec  # noqa: PLC0415 - few ask
+
+    try:
+        spec = find_spec(name)
+    except (ImportError, ValueError):
+        return False
+    return spec is None or _is_same(_file_of(main), spec.origin or "")
+
+
+def _file_of(module: object) -> str:
+    path = getattr(module, "__dict__", {}).get("__file__")  # a lazy module would be loaded for an attribute
+    return path if isinstance(path, str) and not path.startswith("<") else ""
+
+
+def _is_same(one: str, other: str) -> bool:
+    if one == other:
+        return True
+    if os.path.basename(one) != os.path.basename(other):
+        return False
+    try:
+        return os.path.samefile(one, other)
+    except OSError:
+        return False

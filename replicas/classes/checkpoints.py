@@ -1,0 +1,383 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An instance and its image: the pickle of its last good state, to which it can go back, and how that differs from the
+one in the log.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import copyreg
+import io
+import pickle
+import struct
+import sys
+import threading
+import weakref
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from types import CellType, FunctionType, MethodType
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.wire.classes import class_pickles
+from dthreading.wire.classes.instance_parts import ATOMS, filled, state_of
+from replicas.classes.tables import TABLES, Book, Table
+
+if TYPE_CHECKING:
+    from replicas.classes.class_loader import Loaded
+
+__all__ = ["CHANGE_BYTES_MAX", "Image", "Refusal", "difference"]
+
+CHANGE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""What one call may change: all other calls of the group wait while it goes through the log."""
+
+TABLE_ENTRIES_MIN: Final = 200
+TABLE_BYTES_MIN: Final = 8 * 1024
+"""From so many entries on, in an image of so many bytes, a dict is cheaper entry by entry."""
+
+ADOPTIONS_MAX: Final = 3
+"""An attribute that has been given a new large dict so often stays a plain one: each would be logged whole."""
+
+_LOCKS: Final[dict[type, Any]] = {_thread.LockType: threading.Lock, type(threading.RLock()): threading.RLock}
+_MAKERS: Final = {"$cell": CellType, "$method": MethodType}
+_OF_FUNCTIONS: Final = ("__name__", "__qualname__", "__defaults__", "__kwdefaults__", "__dict__")
+_SAMPLE: Final = 32
+"""So many bytes of a new image are looked for in the old one, to find where a piece of it was."""
+
+
+class Refusal(Exception):
+    """A call cannot be done, and has changed nothing. Its arguments: a code of `dthreading.errors`, and a sentence."""
+
+
+class _Pickler(class_pickles.Pickler):
+    """For state. What begins with a dollar is found by `Image._find`. `by_name`: the constants of `loaded` stand so."""
+
+    def __init__(self, loaded: Loaded, *, by_name: bool = True) -> None:
+        named = {"$table": _table, "$function": _function, "$set": _set, **_MAKERS}
+        named |= loaded.constants if by_name else {}
+        super().__init__({**loaded.names, **{id(one): name for name, one in reversed(named.items())}})
+        self._loaded = loaded
+        self.met: dict[int, Book] = {}
+        self.postponed: list[tuple[Any, Any]] | None = None
+        """Instances whose attributes follow in pickles of their own; None: there are none."""
+
+    def reduce(self, value: Any) -> Any:
+        kind = type(value)
+        if isinstance(value, Table):
+            self.met[value.book.number] = value.book
+            state = getattr(value, "default_factory", None), value.book.residents()
+            return _table, (value.base.__name__, value.book.number), state, None, None, _set
+        if kind in _LOCKS:  # nobody holds it between two calls
+            return _LOCKS[kind], ()
+        if kind is MethodType and _is_users(value.__func__):  # which may not have the name that it is found by
+            return MethodType, (value.__func__, value.__self__)
+        if _is_users(value):
+            module, code = value.__globals__["__name__"], value.__code__
+            place = module, code.co_qualname, self._loaded.codes[module, code.co_qualname].index(code)
+            held = {name: getattr(value, name) for name in _OF_FUNCTIONS}
+            return _function, (*place, value.__closure__), held, None, None, _set
+        if kind is struct.Struct:
+            return kind, (value.format,)
+        if kind is CellType:  # functions may share it, or be in it
+            with contextlib.suppress(ValueError):  # it is empty
+                return CellType, (), {"cell_contents": value.cell_contents}, None, None, _set
+            return CellType, ()
+        is_open = isinstance(value, io.IOBase | threading.Thread) and kind not in {io.BytesIO, io.StringIO}
+        if is_open or kind in weakref.ProxyTypes:
+            raise TypeError(f"cannot pickle {kind.__name__!r} object")
+        if self.postponed is not None and id(kind) in self.names and _is_plain(kind):
+            self.postponed.append((value, (state_of(value), ())))
+            return copyreg.__newobj__, (kind,)  # type: ignore[attr-defined]
+        reduced = self.instance(value)
+        if self.postponed is None or reduced is NotImplemented or reduced[2] is None:
+            return reduced
+        self.postponed.append((value, reduced[2]))
+        return reduced[:2]
+
+    def flat(self, value: Any) -> bytes:
+        """For what is too deep for recursion, a long chain of nodes say: one pickle for each level."""
+        postponed: list[tuple[Any, Any]] = []
+        self.postponed = postponed
+        try:
+            self.dump(value)
+            while postponed:
+                level, postponed[:] = [*postponed], []
+                self.dump([_Attributes(*one) for one in level])
+            return self.buffer.getvalue()
+        finally:
+            self.postponed = None
+            self.forget()
+
+
+class _Attributes:
+    """Sets those of an instance when it is loaded."""
+
+    def __init__(self, instance: Any, state: Any) -> None:
+        self._about = instance, state
+
+    def __reduce__(self) -> Any:
+        return filled, self._about
+
+
+def _is_users(value: Any) -> bool:
+    """Whether it is a function of the program's own text."""
+    return type(value) is FunctionType and "$copy" in value.__builtins__  # type: ignore[attr-defined, unused-ignore]
+
+
+def _is_plain(kind: Any) -> bool:
+    """Whether nobody needs an instance's attributes while it is loaded."""
+    ways = ("__new__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__")
+    same = all(getattr(kind, way, None) is getattr(object, way, None) for way in ways)
+    return same and kind.__hash__ in {None, object.__hash__}
+
+
+def _table(*_: Any) -> None: ...
+def _function(*_: Any) -> None: ...
+def _set(*_: Any) -> None: ...
+
+
+class Image:
+    """One instance, `me`, of the classes of `loaded`."""
+
+    def __init__(self, loaded: Loaded) -> None:
+        self.me: Any = None
+        self.loaded = loaded
+        self._pickler = _Pickler(loaded)
+        self._root = self._logged = b""
+        """All but the entries of tables: as it was captured last, and as the log has it."""
+        self._books: dict[int, Book] = {}
+        self._entries: dict[int, dict[int, bytes | None] | None] = {}
+        """What the log has not heard of those."""
+        self._residents: dict[int, Any] = {}
+        self._number = 0
+        self._adoptions: Counter[str] = Counter()
+        self._adopt_at = TABLE_BYTES_MIN
+        self._is_deep = False
+        self._loadable: set[type] = set()
+        self._watcher = _Pickler(loaded, by_name=False)
+        self._outside: dict[str, bytes] = {}
+        for name, value in loaded.outside.items():
+            try:
+                self._outside[name] = self._watcher.dumps(value)
+            except Exception:  # noqa: BLE001, S112 - a connection, say: its state is somebody else's
+                continue
+
+    # --- from bytes
+
+    def load(self, root: bytes, tables: dict[int, dict[int, bytes]]) -> None:
+        """What the log has."""
+        self.me = self._loads(root)
+        for number, book in self._books.items():
+            book.fill(tables.get(number, {}), self._residents.pop(number), self._loads)
+        self._number = max(tables, default=0)
+        self._root, self._logged = self._pickled(), root  # equal states may have other bytes in another process
+        self._loadable.update(self._pickler.kinds)
+
+    def undo(self) -> None:
+        """Back to the last capture."""
+        self._pickler.kinds = {}
+        self.me = self._loads(self._root)
+        for number, book in self._books.items():
+            book.undo(self._residents.pop(number), self._loads)
+        self._root = self._pickled()
+
+    def _loads(self, data: bytes) -> Any:
+        return class_pickles.loads(data, self._find)
+
+    def _find(self, name: str) -> Any:
+        own = {"$table": self._table, "$function": self._function, "$set": self._set, **_MAKERS}
+        found = self.loaded.things.get(name) or own.get(name) or self.loaded.constants.get(name)
+        if found is None:
+            raise LookupError(f"there is no {name}")
+        return found
+
+    def _table(self, kind: str, number: int) -> Any:
+        if number not in self._books:
+            self._books[number] = TABLES[kind].made(number).book
+        return self._books[number].table
+
+    def _function(self, module: str, name: str, index: int, cells: Any) -> Any:
+        code, names = self.loaded.codes[module, name][index], vars(self.loaded.modules[module])
+        return FunctionType(code, names, closure=cells)
+
+    def _set(self, target: Any, state: Any) -> None:
+        if not isinstance(target, Table):
+            for name, value in state.items():
+                object.__setattr__(target, name, value)
+            return
+        factory, self._residents[target.book.number] = state
+        if isinstance(target, defaultdict):
+            target.default_factory = factory
+
+    # --- to bytes
+
+    def capture(self, most: int = CHANGE_BYTES_MAX) -> int:
+        """The state as it is now is a good one; returns by about how many bytes it has changed, 0: not at all.
+
+        Raises:
+            Refusal: it cannot be kept, or the change is larger than `most`. Only `undo` may follow.
+
+        """
+        try:
+            size = sum([book.prepare(self._piece, self.me) for book in self._books.values() if book.touched])
+            root = self._tried(self._pickled())
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - pickle raises all sorts, and so do the classes that it asks
+            raise Refusal("type", self._why_not(error)) from None
+        if root != self._root:
+            is_large = size + len(root) > most
+            size += 1 + (sum(len(new) for _, _, new in difference(self._root, root)) if is_large else 0)
+        if size > most:
+            raise Refusal("limit", f"this call changes {size} bytes, and CHANGE_BYTES_MAX = {most} are the most")
+        self._root = root
+        if self._books:
+            size += self._commit()
+        if len(root) >= self._adopt_at:
+            if self._adopt():
+                self.capture(sys.maxsize)
+            self._adopt_at = max(TABLE_BYTES_MIN, len(self._root) * 9 // 8)
+        return size
+
+    def _pickled(self) -> bytes:
+        self._pickler.met = {}
+        if not self._is_deep:
+            try:
+                return self._pickler.dumps(self.me)
+            except RecursionError:
+                self._is_deep, self._pickler = True, _Pickler(self.loaded)
+        return self._pickler.flat(self.me)
+
+    def _piece(self, entry: tuple[Any, Any]) -> bytes:
+        if type(entry[0]) in ATOMS and type(entry[1]) in ATOMS:
+            return pickle.dumps(entry, class_pickles.PROTOCOL)
+        try:
+            piece = self._pickler.dumps(entry)
+        except RecursionError:
+            piece = self._pickler.flat(entry)
+        return self._tried(piece)
+
+    def _tried(self, data: bytes) -> bytes:
+        """Not all that can be pickled can be loaded: that is tried with the first instance of each class."""
+        if not self._loadable.issuperset(self._pickler.kinds):
+            kinds, self._pickler.kinds = self._pickler.kinds, {}
+            self._load_aside(data)
+            self._loadable.update(kinds)
+        return data
+
+    def _load_aside(self, data: bytes) -> None:
+        Image(self.loaded)._loads(data)  # noqa: SLF001 - it has tables of its own
+
+    def _commit(self) -> int:
+        count = 0
+        for number, book in [*self._books.items()]:
+            if number not in self._pickler.met:
+                del self._books[number]
+                self._entries[number] = None
+            elif (book.touched or book.gone) and (changed := book.commit()):
+                self._entries.setdefault(number, {}).update(changed)  # type: ignore[union-attr]
+                count += len(changed)
+        return count
+
+    def _adopt(self) -> bool:
+        """Makes tables of the large dicts that have one name only; whether there were any."""
+        before = self._number
+        for holder in _holders(self.me, self.loaded):
+            holder["$"] = {}  # shows how many references the counting itself makes
+            counts = {name: sys.getrefcount(holder[name]) for name in holder}
+            del holder["$"]
+            for name, value in holder.items():
+                kind = TABLES.get(type(value).__name__)
+                if kind is None or type(value) is not kind.base or len(value) < TABLE_ENTRIES_MIN:
+                    continue
+                if counts[name] == counts["$"] and self._adoptions[name] < ADOPTIONS_MAX:
+                    self._adoptions[name] += 1
+                    self._number += 1
+                    table = holder[name] = self._table(kind.base.__name__, self._number)
+                    self._entries[self._number] = {}
+                    self._set(table, (getattr(value, "default_factory", None), ()))
+                    for key in value:
+                        table[key] = value[key]
+        return self._number > before
+
+    def _why_not(self, error: Exception) -> str:
+        """Names the attribute."""
+        names = []
+        for name, value in state_of(self.me).items():
+            try:
+                data = _Pickler(self.loaded).flat(dict(value) if isinstance(value, Table) else value)
+                self._load_aside(data)
+            except Exception:  # noqa: BLE001 - as in `capture`
+                names.append(f"self.{name}")
+        why = "it nests too deep" if isinstance(error, RecursionError) else error
+        return f"{' and '.join(names) or 'its state'} cannot be kept ({why}): what is on self has to be data"
+
+    def changed_outside(self) -> str:
+        """The name of something that is on no `self` and has changed; "": there is none."""
+        for name, before in self._outside.items():
+            try:
+                if self._watcher.dumps(self.loaded.outside[name]) != before:
+                    return name
+            except Exception:  # noqa: BLE001 - it could be pickled before
+                return name
+        return ""
+
+    # --- for the log
+
+    def change(self) -> tuple[Any, dict[int, dict[int, bytes | None] | None]]:
+        """Hunks and entries that make the last capture of what the log has. It has that from now on."""
+        hunks, entries = difference(self._logged, self._root), self._entries
+        self._logged, self._entries = self._root, {}
+        return hunks, entries
+
+    def whole(self) -> tuple[bytes, dict[int, dict[int, bytes]]]:
+        """The last capture, as `load` takes it."""
+        books = self._books.items()
+        return self._root, {number: {row.serial: row.piece for row in book.rows.values()} for number, book in books}
+
+    def unlogged(self) -> None:
+        """The log has nothing of what was loaded."""
+        self._logged, self._entries = b"", self.whole()[1]  # type: ignore[assignment]
+
+
+def _holders(instance: Any, loaded: Loaded, depth: int = 2) -> Iterator[dict[str, Any]]:
+    """The attributes of an instance, and of the instances right in there."""
+    if id(type(instance)) in loaded.names and type(getattr(instance, "__dict__", None)) is dict:
+        yield vars(instance)
+        for name in [*vars(instance)] if depth else ():
+            yield from _holders(vars(instance)[name], loaded, depth - 1)
+
+
+def difference(old: bytes, new: bytes) -> list[tuple[int, int, bytes]]:
+    """Hunks that make `new` of `old`: (start, end, what stands there instead), in order."""
+    if len(new) <= 8 * _SAMPLE:
+        return [] if old == new else [(0, len(old), new)]
+    hunks = []
+    pending = [(0, len(old), 0, len(new), 10)]
+    while pending:
+        start, end, first, last, depth = pending.pop()
+        same = _common(old[start:end], new[first:last], at_end=False)
+        start, first = start + same, first + same
+        same = _common(old[start:end], new[first:last], at_end=True)
+        end, last = end - same, last - same
+        middles = (
+            [first + (last - first) * part // 8 for part in (4, 2, 6)] if depth and last - first > 8 * _SAMPLE else []
+        )
+        for middle in middles:
+            if (found := old.find(new[middle : middle + _SAMPLE], start, end)) >= 0:
+                pending += [(found, end, middle, last, depth - 1), (start, found, first, middle, depth - 1)]
+                break
+        else:
+            if start < end or first < last:
+                hunks.append((start, end, new[first:last]))
+    return hunks
+
+
+def _common(one: bytes, other: bytes, *, at_end: bool) -> int:
+    """How many bytes both begin or end with, by bisection: comparing is quick in C alone."""
+    low, high = 0, min(len(one), len(other))
+    while low < high:
+        middle = (low + high + 1) // 2
+        part = slice(-middle, -low or None) if at_end else slice(low, middle)
+        low, high = (middle, high) if one[part] == other[part] else (low, middle - 1)
+    return low

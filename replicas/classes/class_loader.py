@@ -1,0 +1,234 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program made into modules and classes. Each has modules of its own, so two texts of one module can live side by
+side.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import os
+import random
+import sys
+from abc import ABCMeta
+from collections import deque
+from collections.abc import Iterator
+from enum import Enum
+from functools import cache
+from importlib.machinery import SourceFileLoader
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final
+
+from dthreading.wire.classes import syntax_trees
+from dthreading.wire.classes.data import Data, is_record
+from dthreading.wire.classes.instance_parts import is_immutable
+from dthreading.wire.classes.program import READY, Program
+from replicas.classes.patched_modules import Clock, Count, Cycle, constant_copy, stable_hash, stand_ins
+
+__all__ = ["Loaded"]
+
+_PURE: Final = frozenset({
+    "abc", "bisect", "collections", "contextlib", "copy", "dataclasses", "decimal", "dthreading", "enum", "fractions",
+    "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "re", "statistics", "string", "typing",
+})  # fmt: skip
+"""Modules that know neither time nor chance."""
+
+_CONSTANT: Final = frozenset({list, dict, set})
+_CACHED: Final = type(cache(len))
+_CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace, Count, Cycle)
+
+
+class _Constant:
+    """Stands in a class in the place of a list, dict or set with a name in capitals."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __get__(self, owner: object, cls: type | None = None) -> Any:
+        return constant_copy(self.value)
+
+
+class Loaded:
+    """One program. Whatever its text raises is raised.
+
+    Args:
+        data: what `Program.encode` gave.
+        clock: what it takes for the time.
+        dates: see `stand_ins`.
+        is_alone: nothing else lives in this process, so libraries may find its modules in `sys.modules`.
+
+    """
+
+    def __init__(self, data: bytes, clock: Clock, *, dates: bool, is_alone: bool = False) -> None:
+        program = Program.decode(data)
+        self.digest = program.digest
+        self.is_pure = True
+        """Whether it does the same whenever it is asked the same."""
+        self.modules: dict[str, ModuleType] = {}
+        self._is_alone = is_alone
+        self._stand_ins = stand_ins(clock, dates=dates)
+        self._builtins = {**vars(builtins), "__import__": self._import, "hash": stable_hash}
+        self._builtins |= {"$copy": constant_copy, "$constant": Data({}).loads}
+        self.codes: dict[tuple[str, str], list[CodeType]] = {}
+        """By module and qualified name, all functions that stand in its text."""
+        if program.parts:
+            self._run([(part.module, _compiled(part.module, part.tree)) for part in program.parts])
+        else:
+            self._run([(READY, _ready_made())])
+            self.is_pure = True
+        self.things: dict[str, Any] = {}
+        """Classes and functions, by the names under which they are kept."""
+        for name, module in self.modules.items():
+            self._note(name, vars(module), name)
+        self.classes = {name: one for name, one in self.things.items() if isinstance(one, type)}
+        self.cls: type = self.classes[program.name]
+        self.data = Data({**dict(self._records()), **self.classes}, answers=True)
+        self._settle(program.origin.constants)
+        for name, module in self._stand_ins.items():
+            self.things |= {f"{name}.{own}": one for own, one in vars(module).items() if not own.startswith("_")}
+        self.names = {id(one): name for name, one in reversed(self.things.items())}
+        self.outside = dict(self._outside())
+        """What could change and is on no `self`, by where it is."""
+        self.constants = {name: one for name, one in self.outside.items() if self._is_unique(one)}
+        """Those of them that no copy is equal to, `IDLE = State()` say: `self` keeps them by name, as of an enum."""
+
+    # --- running its text
+
+    def _run(self, parts: list[tuple[str, CodeType]]) -> None:
+        for name, code in parts:
+            if name not in self.modules:
+                self.modules[name] = ModuleType(name)
+                vars(self.modules[name])["__builtins__"] = self._builtins
+            for inner in _codes(code):
+                self.codes.setdefault((name, inner.co_qualname), []).append(inner)
+        self.enter()
+        while parts:  # where texts need each other, a statement may stand before what it builds on
+            later, errors = [], []
+            for name, code in parts:
+                try:
+                    exec(code, vars(self.modules[name]))  # noqa: S102 - who may add classes is trusted
+                except (NameError, ImportError) as error:
+                    later.append((name, code))
+                    errors.append(error)
+            if len(later) == len(parts):
+                raise errors[0]
+            parts = later
+
+    def _import(self, name: str, names: Any = None, inner: Any = None, wanted: Any = (), level: int = 0) -> Any:
+        if wanted and name in self.modules:
+            return self.modules[name]
+        if name.partition(".")[0] not in _PURE:
+            self.is_pure = False
+        if name in self._stand_ins and not level:
+            return self._stand_ins[name if wanted else name.partition(".")[0]]
+        return builtins.__import__(name, names, inner, wanted, level)
+
+    def enter(self) -> None:
+        """Its code runs next."""
+        for name, module in self.modules.items() if self._is_alone else ():
+            if getattr(sys.modules.get(name), "__spec__", None) is None and name not in {"__main__", READY}:
+                sys.modules[name] = module
+
+    # --- what is in it
+
+    def _note(self, module: str, names: dict[str, Any] | Any, owner: str) -> None:
+        for name, value in names.items():
+            path = f"{owner}.{name}"
+            if isinstance(value, Enum) and type(value).__name__ == name:  # `MISSING = object()`
+                value = type(value)  # noqa: PLW2901 - it has taken the name of its class
+            if isinstance(value, type) and value.__module__ == module and not name.startswith("$"):
+                if owner == module or value.__qualname__.endswith(f".{name}"):
+                    self.things[path] = value
+                    self._note(module, vars(value), path)
+            elif isinstance(function := getattr(value, "__func__", value), FunctionType | _CACHED):
+                self.things[path] = function
+
+    def _records(self) -> Iterator[tuple[str, type]]:
+        """Dataclasses, enums and named tuples of installed packages."""
+        for module in self.modules.values():
+            for value in vars(module).values():
+                if is_record(value) and value.__module__ not in self.modules:
+                    yield f"{value.__module__}.{value.__qualname__}", value
+
+    def _settle(self, constants: dict[str, bytes]) -> None:
+        for path, value in constants.items():
+            owner, _, name = path.rpartition(".")
+            setattr(self.classes[owner], name, self.data.loads(value))
+        for cls in self.classes.values():
+            if type(cls) in {type, ABCMeta} and not hasattr(cls, "__class_getitem__"):  # its `Generic[T]` has not come
+                cls.__class_getitem__ = classmethod(lambda cls, _: cls)  # type: ignore[attr-defined]
+            for name, value in [*vars(cls).items()]:
+                if type(value) in _CONSTANT and name.isupper():
+                    setattr(cls, name, _Constant(value))
+
+    def _outside(self) -> Iterator[tuple[str, Any]]:
+        owners = [(name, vars(module)) for name, module in self.modules.items()]
+        owners += [(name, vars(cls)) for name, cls in self.classes.items() if not issubclass(cls, Enum | tuple)]  # type: ignore[misc]
+        for owner, names in owners:
+            for name, value in names.items():
+                if not name.startswith("__"):
+                    held = value.value if type(value) is _Constant else value
+                    yield from self._changeable(f"{owner}.{name}", held, is_copied=name.isupper())
+            for name, field in names.get("__dataclass_fields__", {}).items():
+                yield from self._changeable(f"the default of {owner}.{name}", field.default_factory)
+        for name, function in self.things.items():
+            if isinstance(function, FunctionType) and function.__globals__.get("__builtins__") is self._builtins:
+                for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
+                    if type(value) in {*_CONSTANT, Count, Cycle}:
+                        yield f"a default of {name}()", value
+                if any(
+                    not (callable(one) or own.startswith("_") or own == "reads") for own, one in vars(function).items()
+                ):
+                    yield f"an attribute of {name}()", vars(function)
+                for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+                    with contextlib.suppress(ValueError):  # it is empty
+                        if not callable(cell.cell_contents):
+                            yield f"the variable {variable} around {name}()", cell
+
+    def _changeable(self, path: str, value: Any, *, is_copied: bool = False) -> Iterator[tuple[str, Any]]:
+        """That value, unless it is a library's own matter; of a constant the instances in it, which no copy copies."""
+        if type(value) is tuple or (is_copied and type(value) in _CONSTANT):
+            items = value.items() if type(value) is dict else () if type(value) is set else enumerate(value)
+            for at, (key, one) in enumerate(items):
+                inner = f"{path}[{key!r}]" if isinstance(key, str | int | Enum) else f"{path}[{at}]"
+                yield from self._changeable(inner, one, is_copied=is_copied and type(value) is not tuple)
+            return
+        value = value.__self__ if type(value) is MethodType else value  # `next_id = count().__next__`
+        is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names or type(value).__module__ == "queue"
+        is_ours |= type(value) is random.Random and value is not random.random.__self__  # type: ignore[attr-defined]
+        if is_ours and not is_immutable(value):
+            yield path, value
+
+    def _is_unique(self, value: Any) -> bool:
+        kind: Any = type(value)
+        return kind.__module__ in self.modules and kind.__eq__ is object.__eq__
+
+    def place_of(self, error: BaseException) -> tuple[str, int]:
+        """The module and line of its own text where that was raised, or passed last."""
+        place, trace = ("", 0), error.__traceback__
+        while trace is not None:
+            if trace.tb_frame.f_builtins is self._builtins:
+                place = trace.tb_frame.f_globals["__name__"], trace.tb_lineno
+            trace = trace.tb_next
+        return place
+
+
+def _compiled(module: str, tree: Any) -> CodeType:
+    file = f"{module.replace('.', '/')}.py"
+    return compile(ast.Module([syntax_trees.tree(tree)], []), file, "exec", dont_inherit=True, optimize=0)
+
+
+def _ready_made() -> CodeType:
+    """The module as it is installed here. To import it would bring all that a client needs."""
+    file = os.path.join(sys.modules["dthreading"].__path__[0], "objects", "ready.py")  # noqa: PTH118
+    code = SourceFileLoader(READY, file).get_code(READY)
+    assert code is not None
+    return code
+
+
+def _codes(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _codes(constant)

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a leader and its hosts say to each other, and what of it goes into the log.
+
+A leader says `(word, run, *about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgpack
+
+__all__ = [
+    "AT", "BOARD", "LEFT", "MAKING", "Change", "Done", "Failed", "Key", "Step", "Stored", "Word", "frame", "frames",
+    "pack", "unpack",
+]  # fmt: skip
+
+Key: TypeAlias = tuple[int, int, int]
+"""Names a call: session, call slot, number. With session 0, something that nobody has called."""
+
+MAKING: Final[Key] = (0, 0, 0)
+"""The class is loaded, and the instance made, restored or upgraded."""
+AT: Final[Key] = (0, 1, 0)
+"""What is marked with `@at`."""
+LEFT: Final = (0, 2)
+"""With a session behind it: what is marked with `@left`."""
+
+BOARD: Final = struct.Struct("=5Q")
+"""What a host runs, in memory that it shares with its replica: a serial, the run, the key. After a crash nobody else
+could tell."""
+
+
+class Word(IntEnum):
+    """What a leader says, and what follows the run's number. Those that say so also stand in a journal."""
+
+    TIME = 0
+    """Milliseconds since 1970; for all runs. Also in a journal."""
+    LOAD = 1
+    """The fields of `Stored`."""
+    DROP = 2
+    CALL = 3
+    """Key, method, arguments, whether it may wait, whether it is a read. Also in a journal."""
+    GONE = 4
+    """The key of a call that waits no more. Also in a journal."""
+    LEFT = 5
+    """A session that has ended. Also in a journal."""
+    RING = 6
+    """Guards are to be asked again; and whether what is due is to be done."""
+    CLASS = 7
+    """Version and program: in a journal alone, as the next two."""
+    RESET = 8
+    WAITING = 9
+    """Key, method and arguments of one who waited before the journal began."""
+
+
+class Step(IntEnum):
+    """What became of a call. A step is `(one of these, key, value)`."""
+
+    ANSWERED = 0
+    REFUSED = 1
+    """The value is (code, message, *details), as `dthreading.errors` has them."""
+    WAITS = 2
+    """Its guard does not hold."""
+    SENT_ON = 3
+    """The method has run, and its caller waits at another one: (method, arguments)."""
+    UNCALLED = 4
+    """An `@at` or `@left` method has run."""
+
+
+class Stored(NamedTuple):
+    """An object as the log has it, with its class."""
+
+    name: str
+    program: bytes
+    version: int
+    made_of: bytes
+    written_by: tuple[int, str]
+    """Version and digest of the class that has left the state."""
+    image: bytes
+    tables: dict[int, dict[int, bytes]]
+    rows: Any
+    journal: Any
+    """This and `rows` are what machine version 2 has left; see `legacy_objects`."""
+    waiting: Any
+    """(key, payload) of those who wait, in order."""
+
+
+class Change(NamedTuple):
+    """How a state differs from the one before."""
+
+    written_by: tuple[int, str]
+    is_as_made: bool
+    """Making it anew would give the same, unless an earlier change has said otherwise."""
+    hunks: Any
+    """(start, end, bytes), in order: what stands in the image instead."""
+    tables: dict[int, dict[int, bytes | None] | None]
+    """Entries by table and number; None: it is gone."""
+
+
+class Done(NamedTuple):
+    """A host has run some of what it was given for one object."""
+
+    run: int
+    steps: Any
+    change: bytes
+    """A packed `Change`; empty: there is none."""
+    seen: Any
+    """(key, answer) of reads that have changed nothing. They stand in no log."""
+    now_ms: int
+    due_ms: int | None
+    """When an `@at` method is due."""
+    asks_again: bool
+    """Somebody waits at a guard that may hold though nothing changes."""
+    listens: bool
+    """The class has a `@left` method."""
+    trouble: str
+    """What went wrong last where no caller could be told."""
+
+
+class Failed(NamedTuple):
+    """A host is not to be used any more."""
+
+    run: int
+    """Whose fault it is; 0: nobody's."""
+    key: Key
+    code: str
+    why: str
+
+
+def pack(value: Any) -> bytes:
+    """Any of these as bytes, however large."""
+    packed: bytes = msgpack.packb(value, unicode_errors="surrogatepass", default=_big)
+    return packed
+
+
+def unpack(data: bytes | bytearray) -> Any:
+    """The inverse."""
+    return msgpack.unpackb(data, use_list=False, strict_map_key=False, unicode_errors="surrogatepass", ext_hook=_int)
+
+
+def frame(message: Any) -> bytes:
+    """As it travels."""
+    body = pack(message)
+    return len(body).to_bytes(8, "big") + body
+
+
+def frames(held: bytearray) -> Iterator[Any]:
+    """The messages that have come whole; they are taken out."""
+    while len(held) >= 8 and len(held) >= (end := 8 + int.from_bytes(held[:8], "big")):
+        yield unpack(held[8:end])
+        del held[:end]
+
+
+def _big(value: int) -> msgpack.ExtType:
+    return msgpack.ExtType(1, value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True))
+
+
+def _int(_: int, data: bytes) -> int:
+    return int.from_bytes(data, "big", signed=True)

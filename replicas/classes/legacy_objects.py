@@ -1,0 +1,198 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects as machine version 2 has left them, whose replicas ran each method themselves: a snapshot has their state as
+rows, and the log behind it their calls, which are run once more here, each at its time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from types import FunctionType
+from typing import Any, Final, NamedTuple
+
+from dthreading.wire.classes.data import WRITERS
+from replicas.classes.checkpoints import Image
+from replicas.classes.class_loader import Loaded
+from replicas.classes.host_messages import Key, Step, Stored, Word
+from replicas.classes.instance import Instance
+from replicas.classes.patched_modules import Clock
+
+__all__ = ["Past", "replay", "restored"]
+
+_CONTAINERS: Final[dict[str, Any]] = {
+    "l": list, "s": set, "m": dict, "C": Counter, "O": OrderedDict, "d": defaultdict,
+}  # fmt: skip
+_TYPES: Final = {cls.__name__: cls for cls in (int, float, str, bytes, bool, list, tuple, object, *WRITERS)}
+
+
+class Past(NamedTuple):
+    """What a journal comes to."""
+
+    stored: Stored
+    """The same one, where there is no journal."""
+    steps: list[tuple[int, Key, Any]]
+    """For those of its calls that still wait in the log."""
+
+
+def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goes_on: Callable[[], None]) -> Past:
+    """Runs the journal.
+
+    Args:
+        stored: the object.
+        upgraded: makes the instance of a class and version from a state.
+        goes_on: is told that it does not hang.
+
+    """
+    if not stored.journal:
+        return Past(stored, [])
+    replaying = _Replay(stored, upgraded, goes_on)
+    for word, *about in stored.journal:
+        replaying.event(word, about)
+    return replaying.past()
+
+
+class _Replay:
+    def __init__(
+        self, stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goes_on: Callable[[], None]
+    ) -> None:
+        self._stored = stored._replace(journal=())
+        self._upgraded, self._goes_on = upgraded, goes_on
+        self._clock = Clock(lambda: 0.0)
+        self._class = stored.version, stored.program
+        self._instance: Instance | None = None
+        self._waiting: dict[Key, tuple[str, bytes]] = {}
+        """Who waits, while there is no instance."""
+        self._still = {key for key, _ in stored.waiting}
+        self._steps: dict[Key, tuple[int, Key, Any]] = {}
+
+    def event(self, word: int, about: list[Any]) -> None:
+        if word in {Word.CLASS, Word.RESET}:
+            self._put_away()
+            if word == Word.CLASS:
+                self._class = about[0], about[1]
+            else:
+                self._stored = self._stored._replace(image=b"", tables={}, rows=())
+        elif word == Word.WAITING:
+            self._waiting[about[0]] = about[1], about[2]
+        elif word == Word.GONE and self._instance is None:
+            self._waiting.pop(about[0], None)
+        else:
+            if word == Word.TIME:
+                self._clock.told(about[0])
+            if (instance := self._present()) is not None:
+                self._run(instance, word, about)
+
+    def _run(self, instance: Instance, word: int, about: list[Any]) -> None:
+        if word == Word.TIME:
+            instance.ring()
+            instance.is_served = False
+        else:
+            ways: dict[int, Any] = {Word.CALL: instance.call, Word.GONE: instance.gone, Word.LEFT: instance.left}
+            ways[word](*about)
+        while True:
+            self._steps |= {one[1]: one for one in instance.steps if one[1] in self._still}
+            instance.steps = []
+            instance.begin()
+            if instance.is_served:
+                return
+            instance.serve()
+
+    def _present(self) -> Instance | None:
+        if self._instance is None:
+            version, program = self._class
+            try:
+                image = self._upgraded(Loaded(program, self._clock, dates=True), version, self._stored)
+            except MemoryError:
+                raise
+            except Exception:  # noqa: BLE001 - as then: its callers have heard of it, and nothing has changed
+                return None
+            self._instance = Instance(image, self._clock, lambda _: self._goes_on())
+            for key, payload in self._waiting.items():
+                self._instance.waits(key, *payload)
+            self._run(self._instance, Word.GONE, [()])
+        return self._instance
+
+    def _put_away(self) -> None:
+        instance, self._instance = self._instance, None
+        if instance is not None:
+            image, tables = instance.image.whole()
+            written_by = self._class[0], instance.image.loaded.digest
+            self._stored = self._stored._replace(written_by=written_by, image=image, tables=tables, rows=())
+            self._waiting = {key: (one.method.name, one.arguments) for key, one in instance.waiting.items()}
+
+    def past(self) -> Past:
+        self._put_away()
+        waiting = [(key, payload) for key, payload in self._waiting.items() if key in self._still]
+        steps = self._steps | {key: (Step.SENT_ON, key, payload) for key, payload in waiting}
+        return Past(self._stored._replace(waiting=waiting), [*steps.values()])
+
+
+def restored(rows: Any, loaded: Loaded) -> Any:
+    """The instance that these rows stand for: one for each thing that can change, the instance first."""
+    things: list[Any] = []
+    contents: list[list[Any]] = []
+    for kind, *values in rows:
+        if kind == "+":
+            contents[-1] += values
+            continue
+        if kind == "o":
+            things.append(object.__new__(loaded.things[values.pop(0)]))
+        elif kind == "q":
+            things.append(deque(maxlen=values.pop(0)))
+        elif kind == "F":
+            things.append(_function(loaded, values.pop(0), values.pop(0)))
+        else:
+            things.append(_CONTAINERS[kind]())
+        contents.append(values)
+
+    def value_of(value: Any) -> Any:
+        if type(value) is not tuple:
+            return value
+        match value:
+            case (int(number),):
+                return things[number]
+            case "t" | "f" as kind, *parts:
+                return (tuple if kind == "t" else frozenset)(map(value_of, parts))
+            case "n", name, *parts:
+                return tuple.__new__(loaded.things[name], map(value_of, parts))
+            case "M", owner, name:
+                return getattr(value_of(owner), name)
+            case "c", name:
+                return _TYPES.get(name) or loaded.things[name]
+        return loaded.data.loads(value[1])
+
+    # What asks things for their hashes is filled last, and from the end: a thing stands behind what refers to it.
+    ranks = [
+        2 if isinstance(one, dict | set) else _has_frozen(values) for one, values in zip(things, contents, strict=True)
+    ]
+    for at in sorted(range(len(things)), key=lambda at: (ranks[at], -at)):
+        _fill(things[at], [*map(value_of, contents[at])])
+    return things[0]
+
+
+def _has_frozen(values: Any) -> bool:
+    return any(type(one) is tuple and (one[0] == "f" or _has_frozen(one[1:])) for one in values)
+
+
+def _fill(thing: Any, values: list[Any]) -> None:
+    if isinstance(thing, list | deque):
+        thing.extend(values)
+    elif isinstance(thing, set):
+        thing.update(values)
+    else:
+        if isinstance(thing, defaultdict):
+            thing.default_factory = values.pop(0)
+        put = thing.__setitem__ if isinstance(thing, dict) else lambda *pair: object.__setattr__(thing, *pair)
+        for name, value in zip(values[::2], values[1::2], strict=True):
+            put(name, value)
+
+
+def _function(loaded: Loaded, name: str, line: int) -> Any:
+    for module, names in loaded.modules.items():
+        codes = loaded.codes.get((module, name), ())
+        if f"{module}.{name}" in loaded.things and codes:
+            return loaded.things[f"{module}.{name}"]
+        for code in codes:
+            if code.co_firstlineno == line or len(codes) == 1:
+                return FunctionType(code, vars(names))
+    raise LookupError(f"there is no {name}")

@@ -1,0 +1,193 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The daemon of a replica whose log a database keeps: what `DatabaseLog` asks goes there, and the answers come back."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from typing import TYPE_CHECKING, Any, Final
+
+import psycopg
+
+from replicas.daemon.database import saved_states
+from replicas.daemon.database.postgres_link import Link
+from replicas.daemon.database.tables import Tables, reason
+from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.log_output import log
+from replicas.daemon.server import HAND_OVER_LOOK_S, HAND_OVER_S, Daemon, now_ms
+from replicas.database.database_log import DatabaseLog
+from replicas.database.requests import Answer, Append, Chore, Doubt, Found, Lost, Save
+from replicas.replica.admission import Admission
+from replicas.storage import MemoryStorage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from replicas.daemon.settings.options import Options
+    from replicas.machine.core import Machine
+    from replicas.storage import SnapshotHeader, Storage
+
+__all__ = ["enter"]
+
+PATIENCE_ELECTIONS: Final = 5
+"""A question that has no answer after so many election timeouts is given up, with its connection."""
+
+LOOK_S: Final = 0.25
+"""How often that is looked at."""
+
+
+def enter(options: Options, storage: Storage | MemoryStorage) -> tuple[Admission, Callable[..., Daemon]]:
+    """Who this replica is, and what makes its daemon. See `saved_states.enter`."""
+    assert isinstance(storage, MemoryStorage)
+    tables = Tables(options.database)
+    replica = saved_states.enter(tables, storage, str(options.address))
+    assert storage.snapshot is not None
+    return Admission(replica, storage.snapshot.configuration, ()), functools.partial(DatabaseDaemon, tables)
+
+
+class DatabaseDaemon(Daemon):
+    """See above. The arguments behind `tables` are `Daemon`'s, whose storage holds the snapshot that it starts from."""
+
+    def __init__(self, tables: Tables, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        assert isinstance(self.storage, MemoryStorage)
+        assert self.storage.snapshot is not None
+        self._tables, self._memory = tables, self.storage
+        options, address, snapshot = self.options, str(self.options.address), self.storage.snapshot
+        self._order = DatabaseLog(
+            replica=self.replica,
+            address=address,
+            slot=snapshot.slot,
+            chain=snapshot.chain,
+            configuration=snapshot.configuration,
+            promised=snapshot.promised,
+            leap=lambda settings: saved_states.leap(settings, self.core.machine.fence if self.core else 0),
+            timing=options.timing,
+            luck=self.luck,
+            now_ms=now_ms(),
+        )
+        self._link = Link(
+            self._loop, self.replica, lambda: tables.connect_log(self.replica, address), self._heard, self._refused
+        )
+        self._appends = False
+        self._trouble = ""
+        self._found: Found | None = None
+        self._given_back = self._renewed = 0
+
+    def consensus(self, admission: Admission) -> DatabaseLog:
+        del admission
+        return self._order
+
+    def start(self) -> None:
+        super().start()
+        self._look()
+
+    def about_database(self) -> dict[str, Any]:
+        return {
+            "database": self._tables.name,
+            "database_trouble": self._trouble,
+            "database_synchronous": self._found is not None and self._found.synchronous,
+            "database_given_back": self._given_back,
+            "database_renewed": self._renewed,
+        }
+
+    async def hand_over(self) -> None:
+        await super().hand_over()
+        deadline_s = self._loop.time() + HAND_OVER_S
+        while self._order.hands_over and self._loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
+            await asyncio.sleep(HAND_OVER_LOOK_S)
+
+    def close(self) -> None:
+        super().close()
+        self._link.close()
+
+    # --- questions
+
+    def _turn(self) -> None:
+        super()._turn()
+        order = self._order
+        if self._failed or self.core is None:
+            return
+        if order.verdict:
+            self._refused(CannotGoOn(ExitCode.FAILED, f"{order.verdict}: start this replica again"))
+        self._ask()
+        if order.wants_cut:
+            order.wants_cut = False
+            self._wake()
+            self.core.cut()
+        if order.chore is not None:
+            chore, order.chore = order.chore, None
+            gives_back = not order.ready
+            self.snapshots.beside(lambda: self._do(chore), lambda done: self._done(chore, done, gives_back))
+
+    def _ask(self) -> None:
+        question, self._order.question = self._order.question, None
+        if question is not None:
+            self._appends = type(question) is Append
+            self._link.ask(question)
+
+    def _heard(self, answer: Answer) -> None:
+        core, order = self._woken(), self._order
+        if core is None:
+            return
+        order.heard(answer)
+        if type(answer) is Lost:
+            if not self._trouble:
+                log.info("the connection to the database is lost: %s", answer.why)
+            self._trouble = answer.why
+        elif self._appends:
+            self.log.took.add(self._loop.time() - self._link.asked_s)
+        elif type(answer) is Found:
+            self._found = answer
+            for member, version in answer.servers:
+                core.upgrading.knows(member.id, version)
+        if self._trouble and (order.ready or order.follows):  # it may read, and hang in each commit
+            self._trouble = ""
+        self._ask()
+        core.consensus_heard()
+
+    def _look(self) -> None:
+        if not self._failed:
+            self._link.look(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
+            self._loop.call_later(LOOK_S, self._look)
+
+    def _refused(self, error: CannotGoOn) -> None:
+        self.clients.move_on("this replica is stopping")
+        self.stop_dead()
+        self._end(error.code, str(error))
+
+    # --- snapshots
+
+    def _do(self, chore: Chore) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
+        """On the snapshots' thread."""
+        try:
+            if isinstance(chore, Save):
+                return saved_states.save(self._tables, self._memory, self.replica, chore), None
+            return saved_states.load(self._tables, self._memory), restored(self._memory)
+        except (psycopg.Error, CannotGoOn) as error:
+            return error
+
+    def _done(
+        self, chore: Chore, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
+    ) -> None:
+        match done:
+            case CannotGoOn():
+                self._refused(done)
+            case Exception():
+                log.warning("a snapshot was not %s: %s", "saved" if type(chore) is Save else "loaded", reason(done))
+            case (None, _):
+                pass
+            case (header, None) if isinstance(chore, Save) and chore.doubt >= Doubt.LOSS:
+                self._renewed += 1
+                log.warning(
+                    "the database was replaced or restored, and nobody is here who knows the end of its log: all"
+                    " sessions have ended, fences leap, and what was answered last may be gone or come again"
+                )
+            case (header, None) if gives_back:
+                self._given_back += 1
+                log.warning("the database had lost the end of the log, and has it back from this replica")
+            case (header, machine) if machine is not None:
+                log.info("loaded the snapshot of slot %d from the database", header.slot)
+                self.snapshot_installed(header, machine)
+        self._order.finished()

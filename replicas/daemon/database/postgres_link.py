@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one connection that carries the log's questions. It is served in the daemon's loop, by libpq's own calls: no
+thread stands between a command and its commit.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import psycopg
+from psycopg import pq
+
+from replicas.daemon.database.tables import Connection, home_of, reason
+from replicas.daemon.exits import CannotGoOn
+from replicas.database.requests import (
+    Answer,
+    Append,
+    Batch,
+    Confirm,
+    Doubt,
+    Found,
+    Home,
+    Lost,
+    Question,
+    Read,
+    Take,
+    Written,
+)
+from replicas.paxos.types import Member
+
+if TYPE_CHECKING:
+    from psycopg.pq.abc import PGresult
+
+    from replicas.daemon.loop import Loop
+
+__all__ = ["Link"]
+
+CANCEL_S: Final = 1.0
+"""How long it may take to cancel a question, before the next connection is made."""
+
+_GOOD: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
+
+
+class Link:
+    """See above. It connects when it is asked something.
+
+    Args:
+        replica: who asks.
+        connect: makes the connection, and blocks.
+        heard: called in the loop with the answer to each question, never before `ask` has returned.
+        refused: called instead, when this process must not go on.
+
+    """
+
+    def __init__(
+        self,
+        loop: Loop,
+        replica: int,
+        connect: Callable[[], Connection],
+        heard: Callable[[Answer], None],
+        refused: Callable[[CannotGoOn], None],
+    ) -> None:
+        self._loop, self._replica, self._connect, self._heard, self._refused = loop, replica, connect, heard, refused
+        self._connection: Connection | None = None
+        self._given_up: Connection | None = None
+        self._local = Home("", "")
+        self._descriptor = -1
+        self._question: Question | None = None
+        self._result: PGresult | None = None
+        self._flaw = ""  # why the question, or the next one, is lost
+        self.asked_s = 0.0
+        """When the last question has left."""
+
+    def ask(self, question: Question) -> None:
+        """Not before the last one is answered."""
+        assert self._question is None
+        self._question = question
+        if self._connection is not None:
+            self._send(self._connection)
+        elif self._flaw:  # the next connection may lead to another database
+            self._loop.call_soon(self._lost)
+        else:
+            threading.Thread(target=self._dial, name="dthreading-database", daemon=True).start()
+
+    def look(self, patience_s: float) -> None:
+        """From time to time: a question that has had no answer for so long is given up."""
+        if self._connection is not None and self._question is not None:
+            self._ready(select.EPOLLIN)  # it may be this process that stood still
+        if (
+            self._connection is not None
+            and self._question is not None
+            and self._loop.time() > self.asked_s + patience_s
+        ):
+            self._break(f"it has not answered within {patience_s:g} s: is a standby down that commits wait for?")
+
+    def close(self) -> None:
+        """Nothing is answered any more."""
+        self._question = None
+        self._break("")
+        if self._given_up is not None:
+            self._given_up.close()
+
+    # --- connecting
+
+    def _dial(self) -> None:
+        """On a thread of its own."""
+        former, self._given_up = self._given_up, None
+        if former is not None:
+            # A backend that waits for a standby does not see that we are gone: each try would leave one behind.
+            with contextlib.closing(former), contextlib.suppress(psycopg.Error):
+                former.cancel_safe(timeout=CANCEL_S)
+        with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
+            try:
+                connection = self._connect()
+                self._loop.call_soon_threadsafe(self._connected, connection, home_of(connection))
+            except psycopg.Error as error:
+                self._loop.call_soon_threadsafe(self._break, reason(error))
+            except CannotGoOn as error:
+                self._loop.call_soon_threadsafe(self._refused, error)
+
+    def _connected(self, connection: Connection, home: Home) -> None:
+        self._connection, self._local = connection, home
+        connection.add_notice_handler(self._warned)
+        # libpq closes its own when the connection breaks, before we can say so to epoll.
+        self._descriptor = os.dup(connection.fileno())
+        self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._ready)
+        if self._question is not None:
+            self._send(connection)
+
+    def _warned(self, warning: psycopg.errors.Diagnostic) -> None:
+        """Such as that a commit "might not have been replicated to the standby"."""
+        self._flaw = warning.message_primary or "it gave a warning"
+
+    def _break(self, why: str) -> None:
+        connection, self._connection, self._result, self._flaw = self._connection, None, None, self._flaw or why
+        if connection is not None:
+            self._loop.sockets.forget(self._descriptor)
+            os.close(self._descriptor)
+            if connection.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
+                self._given_up = connection
+            else:
+                connection.close()
+        if self._question is not None:
+            self._loop.call_soon(self._lost)
+
+    def _lost(self) -> None:
+        why, self._flaw = self._flaw, ""
+        if self._question is not None:
+            self._question = None
+            self._heard(Lost(why))
+
+    # --- a question
+
+    def _send(self, connection: Connection) -> None:
+        values: tuple[int | str | bytes, ...]
+        match self._question:
+            case Append(term, batch, begins):
+                name, values = b"begin" if begins else b"append", (term, *batch)
+            case Confirm(term):
+                name, values = b"confirm", (term,)
+            case Read(after):
+                name, values = b"read", (after, self._replica)
+            case Take(former, term, leader, doubt):
+                name, values = b"take", (former, term, leader, int(doubt), *self._local)
+            case _:
+                raise AssertionError(self._question)
+        formats = [int(type(value) is bytes) for value in values]
+        words = [value if isinstance(value, bytes) else str(value).encode() for value in values]
+        self.asked_s = self._loop.time()
+        try:
+            connection.pgconn.send_query_prepared(b"dthreading_" + name, words, formats, pq.Format.BINARY)
+            if connection.pgconn.flush():
+                self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN | select.EPOLLOUT)
+        except psycopg.Error as error:
+            self._break(reason(error))
+
+    def _ready(self, events: int) -> None:
+        assert self._connection is not None
+        try:
+            result = self._receive(self._connection.pgconn, events)
+            if result is None:
+                return
+            answer = self._found(result) if type(self._question) is Read else Written(result.command_tuples == 1)
+        except psycopg.Error as error:
+            self._break(reason(error))
+            return
+        self._question = None
+        self._heard(answer)
+
+    def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
+        """The result, once its transaction has ended well. It comes before the commit, which may yet fail or warn."""
+        if events & select.EPOLLOUT and not libpq.flush():
+            self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN)
+        libpq.consume_input()
+        while self._question is not None and not libpq.is_busy():
+            result = libpq.get_result()
+            if result is None:
+                result, self._result = self._result, None
+                if self._flaw or result is None:
+                    raise psycopg.OperationalError("it gave no answer")
+                if type(self._question) is Read and not (result.ntuples and result.get_value(0, 0) == bytes(4)):
+                    raise psycopg.OperationalError("the table dthreading_group is empty")
+                return result
+            if result.status not in _GOOD:
+                self._flaw = self._flaw or " ".join(result.get_error_message().split()) or "it broke off"
+            self._result = result
+        return None
+
+    def _found(self, result: PGresult) -> Found:
+        kinds: tuple[list[tuple[list[int], bytes]], ...] = [], [], []
+        for row in range(result.ntuples):
+            kind, numbers, data = (bytes(result.get_value(row, column) or b"") for column in range(3))
+            kinds[kind[-1]].append(([*map(int, numbers[1:-1].split(b","))], data))
+        (term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy), words = kinds[0][0]
+        group, system, timeline, table = words.decode().split("\n")
+        if not self._local.system.endswith(f"/{table}"):  # a dump was restored in one transaction
+            raise psycopg.OperationalError("its tables were replaced")
+        return Found(
+            group=group,
+            term=term,
+            leader=leader,
+            beat=beat,
+            busy=bool(busy),
+            doubt=Doubt(doubt),
+            home=Home(system, timeline),
+            here=self._local,
+            synchronous=bool(synchronous),
+            waits=bool(waits),
+            servers=tuple((Member(server, address.decode(), b""), knows) for (server, knows), address in kinds[1]),
+            snapshot=snapshot,
+            last=last,
+            chain=chain,
+            batches=tuple(Batch(first, end, linked, entries) for (first, end, linked), entries in kinds[2]),
+        )

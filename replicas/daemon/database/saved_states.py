@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whole states on their way into the database and out of it: a group's first one, snapshots, and new beginnings."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Final, TypeVar
+
+import psycopg
+
+from dthreading.wire.group_ids import descendant
+from replicas.daemon.database.tables import Tables, reason
+from replicas.daemon.disk.new_group import begin_anew, end_sessions, fence_floor
+from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.log_output import log
+from replicas.database.requests import Doubt, Save
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.paxos.types import NO_BALLOT, Configuration, Entry, EntryKind
+from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
+
+__all__ = ["enter", "leap", "load", "restore", "save"]
+
+AGAIN_S: Final = 0.5
+"""Between two tries of a server that starts while the database is away."""
+
+_HOPELESS: Final = re.compile(r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]")
+"""What libpq says of a connection that waiting will not bring about. It has no codes for that."""
+
+T = TypeVar("T")
+
+
+def enter(tables: Tables, storage: MemoryStorage, address: str) -> int:
+    """Puts the group's snapshot into `storage`, after making a group if there is none. The id of this replica.
+
+    Raises:
+        CannotGoOn: the database is of no use as it is. One that is away is waited for.
+
+    """
+    if not _patiently(tables.make):
+        settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+        configuration = Configuration(secrets.token_hex(8), 1, (), settings)
+        machine = Machine(configuration)
+        machine.apply(Entry(1, NO_BALLOT, int(EntryKind.NOOP), b""))
+        header = SnapshotHeader(1, configuration, 0, machine.digest)
+        _patiently(lambda: tables.found(*_sealed(header, machine)))
+    if tables.is_exposed:
+        log.warning(
+            "whoever stands between here and %s can do all in the group: ask for sslmode=verify-full", tables.name
+        )
+    _patiently(lambda: load(tables, storage))
+    return _patiently(lambda: tables.enter(address))
+
+
+def restore(url: str, machine: Machine, former: str, fence: int) -> str:
+    """Makes a group of this state, as `make_group` does. The name of the database."""
+    tables = Tables(url)
+    with _refusing():
+        header = begin_anew(machine, descendant(former, secrets.token_hex(8)), (), fence)
+        if tables.make() or not tables.found(*_sealed(header, machine)):
+            sentence = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
+            raise CannotGoOn(ExitCode.REFUSED, sentence)
+    return tables.name
+
+
+def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
+    """The database's snapshot is the one here, unless that is newer."""
+    header, contents = tables.load()
+    try:
+        writer = storage.receive_snapshot(SnapshotHeader.decode(header))
+        writer.write(contents)
+        return writer.finish()
+    except SnapshotDamaged as error:
+        raise CannotGoOn(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error}") from None
+
+
+def save(tables: Tables, storage: MemoryStorage, replica: int, chore: Save) -> SnapshotHeader | None:
+    """See `Save`. What was saved."""
+    header, contents, renews = storage.snapshot, b"".join(storage.whole_snapshot()), chore.doubt >= Doubt.LOSS
+    assert header is not None
+    if renews:
+        machine, group = restored(storage), header.configuration.cluster
+        group = descendant(group, secrets.token_hex(8)) if chore.doubt is Doubt.COPIED else group
+        end_sessions(machine)
+        fence = fence_floor(machine.fence, int(time.time()))
+        header, contents = _sealed(begin_anew(machine, group, header.configuration.members, fence), machine)
+    return header if tables.save(chore.term, replica, header, contents, renews=renews) else None
+
+
+def leap(settings: bytes, last: int) -> bytes:
+    """The same, with fences far above that one."""
+    return replace(Limits.from_settings(settings), fence_floor=fence_floor(last, int(time.time()))).to_settings()
+
+
+def _sealed(header: SnapshotHeader, machine: Machine) -> tuple[SnapshotHeader, bytes]:
+    contents = machine.dump()
+    writer = MemoryStorage().begin_snapshot(header)
+    writer.write(contents)
+    return writer.finish(), contents
+
+
+def _patiently(work: Callable[[], T]) -> T:
+    said = ""
+    with _refusing():
+        while True:
+            try:
+                return work()
+            except psycopg.OperationalError as error:
+                if _HOPELESS.search(why := reason(error)):
+                    raise
+            if why != said:
+                log.warning("waiting for the database: %s", said := why)
+            time.sleep(AGAIN_S)
+
+
+@contextlib.contextmanager
+def _refusing() -> Iterator[None]:
+    try:
+        yield
+    except psycopg.Error as error:
+        why = reason(error)
+        if isinstance(error, psycopg.errors.InsufficientPrivilege | psycopg.errors.InvalidSchemaName):
+            why = f"{error.diag.message_primary}. `dthreading-server --print-schema` is for its administrator"
+        raise CannotGoOn(ExitCode.REFUSED, f"the database cannot be used: {why}") from None

@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The process that looks after the group's names (`replicas/naming`), as its replica sees it.
+
+The sockets are bound here. The process is started, told of the members as the log has them, and started again when it
+dies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Final
+
+from replicas.daemon.log_output import log
+from replicas.daemon.settings.address import Address
+from replicas.daemon.settings.domain import Names
+from replicas.daemon.sockets.listener import bind
+from replicas.naming.view import Node, View
+from replicas.paxos.types import Role
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from replicas.daemon.entering.gatekeeper import Gatekeeper
+
+__all__ = ["Naming"]
+
+LOOK_S: Final = 1.0
+"""How long it may take until a change of the members is in DNS; others remember the former answer for longer."""
+
+AGAIN_FIRST_S: Final = 1.0
+"""Before the process is started again; doubled each time."""
+
+AGAIN_MAX_S: Final = 60.0
+"""The longest pause; and a process that lived for longer is no reason for one."""
+
+MAIN: Final = (
+    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); from replicas.naming.dns_main import main;"
+    " main(sys.argv[1:])"
+)
+"""It finds everything where this process did."""
+
+
+class Naming:
+    """See above.
+
+    Args:
+        chosen: what the operator wants; None: nothing, and then nothing is done.
+        daemon: the replica.
+
+    Raises:
+        BadOptions: the sockets cannot be bound; the text says why.
+
+    """
+
+    def __init__(self, chosen: Names | None, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
+        self._chosen = chosen or Names("", None, "")
+        self._daemon = daemon
+        self._loop = loop
+        self._sockets = _bound(self._chosen.listen) if self._chosen.listen is not None else ()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._said = b""
+        self._told: View | None = None
+        self._again_s = AGAIN_FIRST_S
+        self._again_at = 0.0
+        self._begun_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Look after them from now on."""
+        if self._sockets:
+            host, port, *_ = self._sockets[0].getsockname()
+            log.info("answers questions of DNS for %s at %s", self._chosen.domain, Address(host, port))
+        if self._chosen.domain:
+            self._look()
+
+    def close(self) -> None:
+        """Look after them no more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._end()
+        for bound in self._sockets:
+            bound.close()
+
+    def _look(self) -> None:
+        if self._process is None and self._loop.time() >= self._again_at:
+            self._begin()
+        view = self._view()
+        if self._process is not None and view is not None and view != self._told:
+            assert self._process.stdin is not None
+            # A line of a view is shorter than what a pipe takes as a whole or not at all.
+            with contextlib.suppress(OSError):
+                os.write(self._process.stdin.fileno(), view.line())
+                self._told = view
+        self._timer = self._loop.call_later(LOOK_S, self._look)
+
+    def _view(self) -> View | None:
+        """The members as this replica has read them in the log; None while it is none itself."""
+        core = self._daemon.core
+        if core is None or core.paxos.role is Role.LEARNER:
+            return None
+        addresses = ((member.id, Address.parse(member.address)) for member in core.machine.roster.members.values())
+        nodes = tuple(Node(member, address.host, address.port) for member, address in addresses if not address.path)
+        return View(core.paxos.configuration.cluster, core.machine.configuration_epoch, nodes, core.paxos.ready)
+
+    def _begin(self) -> None:
+        self._begun_at = self._loop.time()
+        command = [sys.executable, "-P", "-c", MAIN, json.dumps(sys.path), "--domain", self._chosen.domain]
+        command += ["--sockets", *(str(bound.fileno()) for bound in self._sockets)] if self._sockets else []
+        command += [f"--route53={self._chosen.route53}"] if self._chosen.route53 else []
+        try:
+            self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                pass_fds=[bound.fileno() for bound in self._sockets],
+            )
+        except OSError as error:
+            self._ended(f"cannot be started: {error.strerror}")
+            return
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        os.set_blocking(self._process.stdin.fileno(), False)
+        os.set_blocking(self._process.stdout.fileno(), False)
+        self._loop.add_reader(self._process.stdout.fileno(), self._hear)
+
+    def _hear(self) -> None:
+        assert self._process is not None
+        assert self._process.stdout is not None
+        try:
+            came = os.read(self._process.stdout.fileno(), 65536)
+        except BlockingIOError:
+            return
+        *lines, self._said = (self._said + came).split(b"\n")
+        for line in lines:
+            level, _, text = line.decode(errors="replace").partition(" ")
+            log.log(logging.getLevelNamesMapping().get(level, logging.WARNING), "%s", text)
+        if not came:
+            self._ended("has ended")
+
+    def _ended(self, why: str) -> None:
+        if self._loop.time() - self._begun_at > AGAIN_MAX_S:
+            self._again_s = AGAIN_FIRST_S
+        log.warning("the process that answers for %s %s: again in %g s", self._chosen.domain, why, self._again_s)
+        self._end()
+        self._again_at = self._loop.time() + self._again_s
+        self._again_s = min(2 * self._again_s, AGAIN_MAX_S)
+
+    def _end(self) -> None:
+        process, self._process, self._told, self._said = self._process, None, None, b""
+        if process is not None:
+            assert process.stdin is not None
+            assert process.stdout is not None
+            self._loop.remove_reader(process.stdout.fileno())
+            process.kill()
+            process.stdin.close()
+            process.stdout.close()
+            process.wait()
+
+
+def _bound(listen: Address) -> tuple[socket.socket, socket.socket]:
+    """For UDP and for TCP, at the same port."""
+    tcp = bind("--domain", listen)
+    try:
+        tcp.listen()  # only this finds out that another one does
+        return bind("--domain", Address(listen.host, tcp.getsockname()[1]), socket.SOCK_DGRAM), tcp
+    except BaseException:
+        tcp.close()
+        raise

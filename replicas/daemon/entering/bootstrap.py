@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The I/O of forming a group: carries `Formation`'s words to the links, its state to the disk, and time to it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from replicas.daemon.log_output import log
+from replicas.storage import StorageFailed
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from replicas.daemon.sockets.peers import Peers
+    from replicas.paxos.types import Configuration
+    from replicas.replica.formation import Formation, FormationStatus
+    from replicas.storage import MemoryStorage, Storage
+
+__all__ = ["Bootstrap"]
+
+
+class BootstrapHost(Protocol):
+    """Who is told."""
+
+    def formed(self, configuration: Configuration) -> None: ...
+    def refused(self, sentence: str) -> None: ...
+    def disk_failed(self, error: StorageFailed) -> None: ...
+
+
+class Bootstrap:
+    """Drives one `Formation` until it is formed, and answers for it afterwards."""
+
+    def __init__(
+        self,
+        formation: Formation,
+        storage: Storage | MemoryStorage,
+        peers: Peers,
+        loop: asyncio.AbstractEventLoop,
+        host: BootstrapHost,
+    ) -> None:
+        self.formation = formation
+        self._storage = storage
+        self._peers = peers
+        self._loop = loop
+        self._host = host
+        self._timer: asyncio.TimerHandle | None = None
+        self._stopped = False
+
+    def start(self) -> None:
+        """Say what we are, and again from time to time until the group is formed."""
+        self._tick()
+
+    def stop(self) -> None:
+        """Say nothing more."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def said(self, source: int, status: FormationStatus) -> None:
+        """Another replica says what it is."""
+        if not self._stopped:
+            self.formation.step(source, status)
+            self._go_on()
+
+    def link_up(self) -> None:
+        """A link is there: what was said so far did not pass it."""
+        if not self._stopped and self.formation.wake_ms is not None:
+            self.formation.tick(self.formation.wake_ms)
+            self._go_on()
+
+    def _tick(self) -> None:
+        self._timer = None
+        # The loop's clock is the daemon's: monotonic, in seconds.
+        now_ms = int(self._loop.time() * 1000)
+        self.formation.tick(now_ms)
+        self._go_on()
+
+    def _go_on(self) -> None:
+        output = self.formation.take()
+        if output.persist is not None:
+            try:
+                self._storage.form(output.persist)
+            except StorageFailed as error:
+                self.stop()
+                self._host.disk_failed(error)
+                return
+        for replica, status in output.send:
+            self._peers.send(replica, status)
+        if output.notice is not None:
+            log.warning("%s", output.notice)
+        if output.formed is not None:
+            log.info("replica %d of the group %s", self.formation.replica, output.formed.cluster)
+            self._host.formed(output.formed)
+        if output.refused is not None:
+            self.stop()
+            self._host.refused(output.refused)
+            return
+        if self.formation.wake_ms is not None and self._timer is None and not self._stopped:
+            self._timer = self._loop.call_at(self.formation.wake_ms / 1000, self._tick)

@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How a replica comes into its group, by its directory and its operator: it forms it, was admitted, or has to ask.
+
+Options place a replica once. From then on its directory says who it is, where, and of which group: a service is started
+with the same words for years, while the hosts that they name come and go.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.placement import is_everywhere, listening_for
+from replicas.daemon.sockets.peers import dialable
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.paxos.types import EntryKind
+from replicas.paxos.values import decode_configuration
+from replicas.replica.admission import Admission
+from replicas.replica.formation import Formation, formed_of
+
+if TYPE_CHECKING:
+    from replicas.daemon.settings.options import Options
+    from replicas.paxos.types import Configuration
+    from replicas.storage import MemoryStorage, Storage
+
+__all__ = ["beginning", "placed"]
+
+
+def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
+    """The options with what the directory knows better. Their `flaw` is what is passed over then.
+
+    Raises:
+        BadOptions: they have a flaw, and the directory knows nothing; or they name another address than it has, so it
+            is the wrong one, or a copy.
+
+    """
+    replica, history = _past(storage)
+    known = [member.address for configuration in history for member in configuration.members if member.id == replica]
+    if not known:  # it is new, or a newcomer that has not learned of itself yet
+        if options.flaw and not (replica and options.says_where and not is_everywhere(options.address)):
+            raise BadOptions(options.flaw)
+        return replace(options, known_as=replica)
+    members = dialable({member.id: member.address for member in history[-1].members if member.id != replica})
+    is_meant = options.says_where or not (options.flaw or options.join)
+    if not members and is_meant and not is_everywhere(options.address):
+        address = options.address  # alone, it may be moved: nobody else has to find it where it was
+    else:
+        address = Address.parse(known[-1])
+    cluster = tuple(place for _, place in sorted({**members, replica: address}.items()))
+    lists = [{member.address for member in configuration.members} for configuration in history]
+    flaw = options.flaw
+    if len(options.cluster) > 1 and set(map(str, options.cluster)) not in lists:
+        flaw = f"--cluster names {', '.join(map(str, options.cluster))}, which it has never known as its group"
+    return replace(_at(address, replica, options), cluster=cluster, known_as=replica, flaw=flaw)
+
+
+def _past(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]]:
+    """The replica's id, and the configurations that its directory has, the latest last; 0 and none, if it is new."""
+    identity, durable = storage.identity, storage.recovered.durable
+    assert identity is not None
+    if identity.formation is None:
+        return 0, []
+    replica, genesis, _ = Admission.of(identity.formation, identity.incarnation)
+    changes = [decode_configuration(entry.value) for entry in durable.entries if entry.kind == EntryKind.CONFIGURATION]
+    return replica, [genesis, durable.configuration or genesis, *changes]
+
+
+def _at(address: Address, replica: int, options: Options) -> Options:
+    if address == options.address and (options.says_where or not options.flaw):
+        return options
+    listen = listening_for(address, options.listen if options.says_where else None)
+    if listen is None:
+        raise BadOptions(
+            f"{options.data_dir} is that of replica {replica} at {address}, but this one was started at"
+            f" {options.address}: the others look for it there; to move it, replace it by a new one"
+        )
+    names = options.names
+    if names is not None and names.listen is not None and names.listen.host == options.listen.host:
+        names = names._replace(listen=names.listen._replace(host=listen.host))
+    return replace(options, address=address, listen=listen, names=names)
+
+
+def beginning(options: Options, storage: Storage | MemoryStorage, now_ms: int) -> Formation | Admission | None:
+    """Its part in forming the group, or the admission that its directory holds; None: it has to ask for one."""
+    assert storage.identity is not None
+    known = storage.identity.formation
+    admission = Admission.decode(known) if known is not None else None
+    if admission is not None or (options.join and known is None):
+        return admission
+    return Formation(
+        addresses=tuple(map(str, options.cluster)) if known is None else formed_of(known),
+        replica=options.replica,
+        incarnation=storage.identity.incarnation,
+        formation=known,
+        cluster=f"{random.SystemRandom().getrandbits(64):016x}",
+        settings=b"" if options.embedded else Limits(machine_version=MACHINE_VERSION).to_settings(),
+        now_ms=now_ms,
+    )

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`--metrics`: the three pages, and what they say of a replica."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from replicas.daemon.log_output import log
+from replicas.daemon.metrics.figures import Reader, unready
+from replicas.daemon.metrics.web import Page, Request, Web
+
+if TYPE_CHECKING:
+    from replicas.daemon.metrics.exposition import Exposition
+    from replicas.daemon.server import Daemon
+
+__all__ = ["Monitoring"]
+
+MISSING: Final = "/metrics needs one more package here: pip install 'dthreading[metrics]'"
+
+
+class Monitoring(Web):
+    """See above. Health and readiness need nothing but the standard library."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
+        self._daemon = daemon
+        self._reader = Reader(daemon)
+        self._exposition: Exposition | None = None
+        try:
+            from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an extra
+        except ImportError:
+            log.warning("%s", MISSING)
+        else:
+            self._exposition = Exposition()
+
+    async def _metrics(self, request: Request) -> Page:
+        if self._exposition is None:
+            return Page.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
+        figures = await self._reader.read()
+        return Page(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
+
+    async def _health(self, _: Request) -> Page:
+        """Who reads this has met a loop that turns."""
+        return Page.of(HTTPStatus.OK, "ok")
+
+    async def _readiness(self, _: Request) -> Page:
+        why = unready(self._daemon.core)
+        return Page.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Page.of(HTTPStatus.OK, "ready")

@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The replica of the embedded group: a daemon that knows the programs which use it, since they are on its own machine.
+
+What is unnamed begins anew with each run of a program, not one lease later.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
+from replicas.daemon.neighbours.legacy_names import LegacyNames
+from replicas.daemon.neighbours.presence import Presence
+from replicas.daemon.neighbours.programs import Programs
+from replicas.daemon.server import Daemon
+
+__all__ = ["NEVER_MS", "EmbeddedDaemon"]
+
+NEVER_MS: Final = 1 << 60
+"""No namespace is put back for its time being up: see `Programs`."""
+
+LOOK_S: Final = 1.0
+"""How often to look for namespaces whose programs have gone. Whoever comes to one before that finds it as new, too."""
+
+SWEEP_S: Final = 60.0
+"""How often the empty files of programs that have ended are removed."""
+
+
+class EmbeddedDaemon(Daemon):
+    """See above. The arguments are `Daemon`'s."""
+
+    def __init__(self, *arguments: Any, **more: Any) -> None:
+        super().__init__(*arguments, **more)
+        self._programs = Programs(self.options.lease_s)
+        self._former: LegacyNames | None = None
+        assert self.options.data_dir is not None
+        self._presence = Presence(self.options.data_dir.parent)
+        self._sweep_at_s: float | None = None
+        """None until the first client has its session, and the state is as the last life of this replica left it."""
+
+    def start(self) -> None:
+        super().start()
+        self._loop.call_later(LOOK_S, self._look)
+
+    def client_said(self, connection: int, message: ToReplica, body: bytes) -> None:
+        if self.core is not None:
+            if self._sweep_at_s is None and not isinstance(message, Open | Resume | Query):
+                self._end_the_absent()
+            match message:
+                case Attach(namespace=namespace):
+                    self._used(connection, namespace)
+                    self._find(message)
+                case Open(namespace=namespace):  # clients of version 0.1.0 name it here
+                    self._used(connection, namespace)
+                case Resume(session=session) if session in self.core.machine.sessions:
+                    for namespace in self.core.machine.sessions[session].namespaces:
+                        self._used(connection, namespace)
+        super().client_said(connection, message, body)
+
+    def asked(self, connection: int, query: Query, body: bytes) -> None:
+        if query.question == "ends":
+            self.clients.send(connection, Answer(query.number, self._left_by(self.clients.process(connection))))
+        elif query.question == "home" and self.core is not None:
+            match query.arguments:
+                case str() as script, str() as name, str() as kind, str() as asking:
+                    home = self._known_former().home_of_pickled(script, name, kind, asking)
+                    self.clients.send(connection, Answer(query.number, home))
+                case _:
+                    raise ProtocolError("home takes a path, a name, a kind and a project")
+        else:
+            super().asked(connection, query, body)
+
+    def _end_the_absent(self) -> None:
+        """Programs that have ended since the last life of this replica keep nobody waiting for their leases."""
+        assert self.core is not None
+        self._sweep_at_s = 0.0
+        for session in self.core.machine.sessions.values():
+            if self.core.connection(session.id) is None and self._presence.has_ended(session.nonce):
+                self._wake()
+                self.core.expire(session.id)
+
+    def _used(self, connection: int, namespace: str) -> None:
+        """A program comes to it. What others have left there is put back first."""
+        self._put_back(namespace)
+        self._programs.uses(self.clients.process(connection), namespace)
+
+    def _find(self, wanted: Attach) -> None:
+        """Programs of version 0.1.0 may have left it elsewhere."""
+        assert self.core is not None
+        home = self._known_former().home(wanted)
+        if home is not None:
+            self._wake()
+            self.core.move(home, wanted.name, wanted.namespace)
+
+    def _known_former(self) -> LegacyNames:
+        assert self.core is not None
+        if self._former is None:
+            self._former = LegacyNames(self.core.machine.registry)
+            if self.core.machine.registry.inherited is None:
+                self._wake()
+                self.core.inherit()
+        return self._former
+
+    def _put_back(self, namespace: str) -> None:
+        assert self.core is not None
+        if namespace in self.core.machine.idle_namespaces and not self._programs.keep(namespace, time.monotonic()):
+            self._wake()
+            self.core.put_back(namespace)
+            self._programs.forget(namespace)
+
+    def _look(self) -> None:
+        self._loop.call_later(LOOK_S, self._look)
+        if self.core is not None and not self._failed:
+            for namespace in list(self.core.machine.idle_namespaces):
+                self._put_back(namespace)
+            if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:
+                self._sweep_at_s = time.monotonic() + SWEEP_S
+                self._presence.sweep(session.nonce for session in self.core.machine.sessions.values())
+
+    def _left_by(self, pid: int) -> list[tuple[str, str, int]]:
+        """The unnamed queues that end with that process although there are items in them: (kind, name, items)."""
+        if self.core is None:
+            return []
+        namespaces = self.core.machine.registry.namespaces
+        queues = [
+            (known.kind, known.name, known.sight().get("size", 0))
+            for namespace in self._programs.ends(pid)
+            if namespace in namespaces
+            for known in namespaces[namespace].automatic.values()
+        ]
+        return [queue for queue in queues if queue[2]]

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sees processes of this machine end, in the moment in which they do.
+
+For each one the kernel gives a descriptor that becomes readable then: that of the process which had the number when it
+was opened. If the number was given out again before, the one that is meant is dead already; so whenever a descriptor is
+readable, it is. Where there is none to be had nobody is told, and the session's lease decides.
+
+A process that executes another program does not end, but its connection does; then it is looked at.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from typing import TYPE_CHECKING, Final
+
+from dthreading.wire.processes import stack_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from replicas.daemon.loop import Loop
+
+__all__ = ["ProcessWatch"]
+
+PIDFD_OPEN: Final = 434
+"""The number of the system call, on all architectures alike."""
+
+EXECUTED_S: Final = 0.05
+"""How long after the end of its connection a process is looked at: its next program is loaded by then, as a rule."""
+
+
+class ProcessWatch:
+    """The sessions whose processes are watched.
+
+    Args:
+        loop: tells when a descriptor is readable.
+        most: how many descriptors there are for this.
+        died: called with the session whose process has ended; never from within `watch`.
+
+    """
+
+    def __init__(self, loop: Loop, most: int, died: Callable[[int], None]) -> None:
+        self._loop = loop
+        self._most = most
+        self._died = died
+        self._watched: dict[int, int] = {}
+        """By session, the descriptor of its process."""
+        self._programs: dict[int, tuple[int, int]] = {}
+        """And its number and stack."""
+
+    def watch(self, processes: Mapping[int, int]) -> None:
+        """By session, the process to be watched from now on; 0: not any more."""
+        for session, process in processes.items():
+            if not process:
+                self._forget(session)
+            elif session not in self._watched and len(self._watched) < self._most:
+                self._watch(session, process)
+
+    def left(self, session: int | None) -> None:
+        """The connection of that session has ended."""
+        if session is not None and session in self._programs:
+            self._loop.call_later(EXECUTED_S, self._look_again, session)
+
+    def _look_again(self, session: int, waited_s: float = EXECUTED_S) -> None:
+        process, stack = self._programs.get(session, (0, 0))
+        now = stack_of(process) if stack else 0
+        if stack and not now:
+            self._loop.call_later(2 * waited_s, self._look_again, session, 2 * waited_s)  # it is being loaded
+        elif now != stack:
+            self._forget(session)
+            self._died(session)
+
+    def close(self) -> None:
+        """Watches nobody any more."""
+        for session in list(self._watched):
+            self._forget(session)
+
+    def _watch(self, session: int, process: int) -> None:
+        try:
+            descriptor = _descriptor_of(process)
+        except ProcessLookupError:
+            self._loop.soon(lambda: self._died(session))
+        except OSError:
+            pass  # an old kernel, a sandbox that forbids it, no descriptor left
+        else:
+            self._watched[session] = descriptor
+            self._programs[session] = process, stack_of(process)
+            self._loop.sockets.watch(descriptor, select.EPOLLIN, lambda _: self._ready(session))
+
+    def _ready(self, session: int) -> None:
+        # What the loop has heard may be of another file that had the same number a moment ago.
+        looking = select.poll()
+        looking.register(self._watched[session], select.POLLIN)
+        if looking.poll(0):
+            self._forget(session)
+            self._died(session)
+
+    def _forget(self, session: int) -> None:
+        self._programs.pop(session, None)
+        descriptor = self._watched.pop(session, None)
+        if descriptor is not None:
+            self._loop.sockets.forget(descriptor)
+            os.close(descriptor)
+
+
+def _descriptor_of(process: int) -> int:
+    """One that is readable as soon as that process has ended.
+
+    Raises:
+        ProcessLookupError: it has.
+        OSError: the system has none for us.
+
+    """
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(process)
+    # Interpreters that were built for any Linux, as those that uv installs, do not have it.
+    import ctypes  # noqa: PLC0415 - for them alone
+
+    system = ctypes.CDLL(None, use_errno=True)
+    descriptor = int(system.syscall(PIDFD_OPEN, process, 0))
+    if descriptor < 0:
+        error = ctypes.get_errno()
+        raise OSError(error, os.strerror(error))
+    return descriptor

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The daemon's door to all of this: opens the page's port, and answers the questions `page`, `overview` and `trace`."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.certificates import NEEDED
+from dthreading.wire.messages import Answer, Query
+from replicas.daemon.log_output import log
+from replicas.daemon.page.overview import Overview, View
+from replicas.daemon.page.page_keys import PageKeys
+from replicas.daemon.page.site import Site
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.sockets import listener
+from replicas.machine.trace_recorder import Recording
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from replicas.daemon.entering.gatekeeper import Gatekeeper
+    from replicas.daemon.health_check import HealthCheck
+    from replicas.daemon.loop import Loop
+    from replicas.daemon.page.certificate import Certificate
+    from replicas.replica.core import Replica
+
+__all__ = ["PageService"]
+
+RECORDINGS_MAX: Final = 8
+"""At one time: each looks at its object after every entry."""
+
+PATTERNS_BYTES_MAX: Final = 1000
+"""Of the namespaces in one key, which has to fit a request."""
+
+
+class PageService:
+    """See above. A group that lives on one machine needs no option: its page is opened on loopback when asked for."""
+
+    def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
+        self._daemon = daemon
+        self._loop = loop
+        self._overview = Overview(daemon, watching, loop)
+        self._keys = PageKeys(daemon.clients.credentials)
+        self._site: Site | None = None
+        self._certificate: Certificate | None = None
+        self._url = ""
+        self._opening: asyncio.Task[None] | None = None
+        self._recordings: dict[int, Recording] = {}
+
+    def start(self) -> None:
+        """Serve the page, if the options say so.
+
+        Raises:
+            BadOptions: it cannot be.
+
+        """
+        if self._daemon.options.page is not None:
+            self._open(self._daemon.options.page)
+
+    def stop(self) -> None:
+        """Serve nobody any more."""
+        self._overview.close()
+        if self._site is not None:
+            self._site.close()
+
+    def _open(self, address: Address) -> None:
+        options = self._daemon.options
+        if not address.is_local:
+            from replicas.daemon.page.certificate import Certificate  # noqa: PLC0415 - `ssl` takes long
+
+            try:
+                self._certificate = Certificate(options.certificates)
+            except ImportError:
+                raise BadOptions(f"--page {address} is encrypted, and {NEEDED}") from None
+        socket_, tls = listener.bind("--page", address), self._certificate.context if self._certificate else None
+        socket_.listen()
+        host = address.host
+        if host in {"0.0.0.0", "::"}:  # noqa: S104 - all of this machine's
+            host = options.address.host or "localhost"
+        self._url = f"{'https' if tls else 'http'}://{Address(host, socket_.getsockname()[1])}/"
+        self._site = Site(self._overview, self._keys, (host, options.address.host or host), tls)
+        self._opening = self._loop.spawn(self._site.open(socket_), "open the page")
+        log.info("the page is at %s; `dthreading page` opens it", self._url)
+
+    def takes(self, connection: int, query: Query) -> bool:
+        """Whether the question is answered from here.
+
+        Raises:
+            ProtocolError: nobody of ours asks like this.
+
+        """
+        clients, core = self._daemon.clients, self._daemon.core
+        if query.question not in {"page", "overview", "trace"} or core is None:
+            return False
+        match query.question, query.arguments:
+            case "page", patterns if all(type(pattern) is str for pattern in patterns):
+                clients.send(connection, Answer(query.number, self._address(connection, patterns)))
+            case "overview", (str(part),):
+                view = View(part, clients.rights(connection).namespaces)
+                self._loop.spawn(self._tell(connection, query.number, view), "make an overview")
+            case "trace", (str(namespace), str(name)):
+                clients.send(connection, Answer(query.number, self._record(connection, core, namespace, name)))
+            case _:
+                raise ProtocolError(f"{query.question} does not take these arguments")
+        return True
+
+    def _address(self, connection: int, patterns: tuple[str, ...]) -> dict[str, Any]:
+        """The page's address with a key, for these namespaces or for all that he may see."""
+        clients, own = self._daemon.clients, self._daemon.options.address
+        rights = clients.rights(connection)
+        # A "*" of his is matched by none but a "*" of his rights, so what is covered as text is covered as a pattern.
+        if why := next(filter(None, map(rights.forbids_namespace, patterns)), ""):
+            return {"refused": why}
+        if len("".join(patterns).encode(errors="replace")) + len(patterns) > PATTERNS_BYTES_MAX:
+            return {"refused": f"the namespaces of one key take {PATTERNS_BYTES_MAX} bytes at most"}
+        if self._site is None and own.is_local:
+            try:
+                self._open(Address("127.0.0.1", 0))
+            except BadOptions as error:
+                return {"refused": str(error)}
+        if self._site is None:
+            return {}
+        if self._certificate is not None:
+            with contextlib.suppress(OSError):  # in the middle of being copied
+                self._certificate.renew()
+        key = self._keys.make(*clients.proof(connection), patterns or rights.namespaces, time.time())
+        fingerprint = self._certificate.fingerprint if self._certificate else ""
+        return {"url": self._url, "key": key, "ticket": self._keys.ticket(key, time.time()), "fingerprint": fingerprint}
+
+    async def _tell(self, connection: int, number: int, view: View) -> None:
+        try:
+            self._daemon.clients.send(connection, Answer(number, await self._overview.document(view)))
+        except Exception:  # noqa: BLE001 - it must not end the replica
+            log.exception("the overview cannot be made")
+            self._daemon.clients.hang_up(connection, "")
+
+    def _record(self, connection: int, core: Replica, namespace: str, name: str) -> dict[str, Any]:
+        """A connection's first question begins the recording, and each takes what there is of it."""
+        now_us, is_first = time.monotonic_ns() // 1000, connection not in self._recordings
+        if is_first:
+            if why := self._daemon.clients.rights(connection).forbids_namespace(namespace):
+                return {"refused": why}
+            if len(self._recordings) >= RECORDINGS_MAX:
+                return {"refused": f"{RECORDINGS_MAX} objects are being recorded already (RECORDINGS_MAX)"}
+            self._recordings[connection] = Recording(namespace, name)
+            core.after_entry = functools.partial(self._look, core)
+        recording = self._recordings[connection]
+        recording.look(core.machine, now_us)
+        taken = recording.take()
+        if is_first:  # for how long they have been there
+            aged = [dict(change) for change in taken["changes"]]
+            core.observer().complete(aged)
+            taken["changes"] = [change | age for change, age in zip(taken["changes"], aged, strict=True)]
+        return taken | {"now_us": now_us}
+
+    def _look(self, core: Replica) -> None:
+        now_us = time.monotonic_ns() // 1000
+        for recording in self._recordings.values():
+            recording.look(core.machine, now_us)
+
+    def gone(self, connection: int) -> None:
+        """That connection has ended, and with it its recording."""
+        if self._recordings.pop(connection, None) and not self._recordings and self._daemon.core is not None:
+            self._daemon.core.after_entry = None

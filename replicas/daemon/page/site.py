@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page over HTTP: its files for whoever asks, and the overview, round after round, for whoever has a key.
+
+The key stands behind the "#" of the address, which no browser sends, and comes here in a header. So it is in no log and
+no referrer; and there is no cookie that another site could ride on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import ipaddress
+import time
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from dthreading.wire.limits import NAME_BYTES_MAX
+from replicas.daemon.log_output import log
+from replicas.daemon.metrics.web import Page, Parts, Request, Web
+from replicas.daemon.page.overview import Overview, View
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Collection
+
+    from replicas.daemon.page.page_keys import PageKeys
+
+__all__ = ["Site"]
+
+FILES: Final = {
+    "/": ("index.html", "text/html; charset=utf-8"),
+    "/page.css": ("page.css", "text/css; charset=utf-8"),
+    "/page.js": ("page.js", "text/javascript; charset=utf-8"),
+    "/icon.svg": ("icon.svg", "image/svg+xml"),
+}
+
+READERS_MAX: Final = 100
+"""Browsers that are served at one time, each with a descriptor. One in a hidden tab hangs up."""
+
+NO_KEY: Final = Page.of(HTTPStatus.FORBIDDEN, "this takes a key that is still good: `dthreading page` makes one")
+
+
+class Site(Web):
+    """See above.
+
+    Args:
+        overview: what is shown.
+        keys: who may see it.
+        names: by which this replica is known, besides numbers.
+        tls: what encrypts, beyond this machine.
+
+    """
+
+    def __init__(self, overview: Overview, keys: PageKeys, names: Collection[str], tls: ssl.SSLContext | None) -> None:
+        files = {path: functools.partial(self._file, *file) for path, file in FILES.items()}
+        super().__init__({**files, "/key": self._key, "/overview": self._overview}, tls)
+        self._source = overview
+        self._keys = keys
+        self._names = {"localhost", *(name.lower() for name in names)}
+        self._readers = 0
+
+    async def _file(self, name: str, content_type: str, request: Request) -> Page:
+        return self._misdirected(request) or Page(HTTPStatus.OK, _content(name), content_type)
+
+    async def _key(self, request: Request) -> Page:
+        if refusal := self._misdirected(request):
+            return refusal
+        key = self._keys.redeem(_bearer(request), time.time())
+        return Page(HTTPStatus.OK, key.encode()) if key else NO_KEY
+
+    async def _overview(self, request: Request) -> Page:
+        if refusal := self._misdirected(request):
+            return refusal
+        key = _bearer(request)
+        namespaces = self._keys.namespaces(key, time.time())
+        if namespaces is None:
+            return NO_KEY
+        if self._readers >= READERS_MAX:
+            return Page.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{READERS_MAX} browsers are here already")
+        query = request.query
+        opened = (query.get("namespace", ""), query["open"]) if "open" in query else ()
+        view = View(query.get("name", "")[:NAME_BYTES_MAX], namespaces, opened)
+        return Page(HTTPStatus.OK, b"", "application/x-ndjson", self._rounds(key, view))
+
+    async def _rounds(self, key: str, view: View) -> Parts:
+        self._readers += 1
+        try:
+            while self._keys.namespaces(key, time.time()) is not None:
+                yield await self._source.document(view)
+                await asyncio.sleep(self._source.ends_s - asyncio.get_running_loop().time())
+        except ConnectionError:
+            return  # the browser says so, and comes again
+        except Exception:  # noqa: BLE001 - it must not end the replica
+            log.exception("the overview cannot be made")
+        finally:
+            self._readers -= 1
+
+    def _misdirected(self, request: Request) -> Page | None:
+        """Another site may point its own name at this address, and would then be the page's equal to a browser."""
+        host = request.headers.get("host", "").lower()
+        host = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
+        with contextlib.suppress(ValueError):
+            ipaddress.ip_address(host)
+            return None
+        if host in self._names:
+            return None
+        why = "this replica is not known by that name: use the address that `dthreading page --print` writes"
+        return Page.of(HTTPStatus.MISDIRECTED_REQUEST, why)
+
+
+def _bearer(request: Request) -> str:
+    return request.headers.get("authorization", "").removeprefix("Bearer ")
+
+
+@functools.cache
+def _content(name: str) -> bytes:
+    return Path(__file__).with_name(name).read_bytes()

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Certificates that somebody else has issued: the one that this replica shows, and what those of others let them do.
+
+The file of names has a line for each, or for each pattern:
+
+    name=orders-*.example.org role=client namespace=orders*
+    name=replica-*.example.org role=peer
+
+A certificate's common name is looked up there, from the top, and one that is in no line is refused.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import unquote
+
+from dthreading.errors import NotAuthenticated
+from dthreading.wire.auth import Binding
+from dthreading.wire.rights import ROLES, Rights, covers
+from dthreading.wire.text import text_of
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Callable
+
+    from dthreading.wire.identity import Certificates
+
+__all__ = ["Issued", "Names"]
+
+
+class Names(NamedTuple):
+    """What the file of names says."""
+
+    lines: tuple[tuple[str, Rights], ...]
+
+    @classmethod
+    def parse(cls, text: str, path: str) -> Names:
+        """Read it.
+
+        Raises:
+            NotAuthenticated: with the line that says nothing.
+
+        """
+        lines = []
+        for number, line in enumerate(text.splitlines(), 1):
+            words = line.partition("#")[0].split()
+            if not words:
+                continue
+            said: dict[str, list[str]] = {"name": [], "role": [], "namespace": []}
+            for word in words:
+                name, equals, value = word.partition("=")
+                if not equals or name not in said:
+                    raise NotAuthenticated(f"{path}, line {number}: {word!r} is none of name=, role= and namespace=")
+                said[name].append(unquote(value))
+            if len(said["name"]) != 1 or len(said["role"]) != 1 or said["role"][0] not in ROLES:
+                raise NotAuthenticated(f"{path}, line {number}: write name=..., and role= client, operator or peer")
+            lines.append((said["name"][0], Rights(said["role"][0], tuple(said["namespace"]))))
+        return cls(tuple(lines))
+
+    def rights(self, name: str) -> Rights:
+        """What the owner of that certificate may do."""
+        whose = f"the certificate of {name!r}"
+        for pattern, rights in self.lines:
+            if covers(pattern, name):
+                return rights._replace(whose=whose)
+        return Rights("", (), whose)
+
+
+class Issued:
+    """What the files held when they were read.
+
+    Args:
+        certificates: the files.
+        names: the file of names.
+        choose: see `server_context`.
+
+    Raises:
+        NotAuthenticated: one of them cannot be used; the sentence says which and why.
+
+    """
+
+    def __init__(
+        self, certificates: Certificates, names: Path, choose: Callable[[str | None], ssl.SSLContext | None]
+    ) -> None:
+        from dthreading.wire.tls_channel import certified_context  # noqa: PLC0415 - `ssl` takes long
+
+        try:
+            text = text_of(names.read_bytes())
+        except OSError as error:
+            raise NotAuthenticated(f"the file of names {names} cannot be read: {error}") from None
+        except ValueError as error:
+            raise NotAuthenticated(f"the file of names {names} {error}") from None
+        self.names = Names.parse(text, str(names))
+        self.context = certified_context(certificates, choose)
+        shown, self.ends_s = _examined(Path(certificates.certificate))
+        self.binding = Binding.to_certificate(shown)
+
+
+def _examined(path: Path) -> tuple[bytes, float]:
+    """The certificate (DER), and when it ends, in seconds since 1970."""
+    from cryptography import x509  # noqa: PLC0415 - not every server has certificates
+    from cryptography.hazmat.primitives.serialization import Encoding  # noqa: PLC0415
+
+    certificate = x509.load_pem_x509_certificate(path.read_bytes())
+    ends, begins = certificate.not_valid_after_utc, certificate.not_valid_before_utc
+    now = dt.datetime.now(dt.UTC)
+    if not begins <= now < ends:
+        when = (
+            f"ended on {ends:%Y-%m-%d}"
+            if now >= ends
+            else f"begins on {begins:%Y-%m-%d %H:%M} UTC: is the clock right?"
+        )
+        raise NotAuthenticated(f"the certificate {path} {when}")
+    return certificate.public_bytes(Encoding.DER), ends.timestamp()

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An operator asks where threads of a program stand: the question goes to that program, and its answer back to him."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.messages import Answer, Query, Stands, Where
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading.wire.messages import ToClient
+
+__all__ = ["StackRequests"]
+
+ANSWER_S: Final = 1.0
+"""How long a program may take. One that is stopped, or hangs in C code, says nothing, and that is an answer, too."""
+
+THREADS_MAX: Final = 100
+"""So many threads are asked about at one time: one holder, and as many who wait as are listed."""
+
+
+class _Asked(NamedTuple):
+    operator: int
+    number: int
+    """Of his question."""
+    program: int
+    timer: asyncio.TimerHandle
+
+
+class StackRequests:
+    """The questions on their way. All connections are known by their numbers.
+
+    Args:
+        send: says something on a connection, if it is still there.
+
+    """
+
+    def __init__(self, send: Callable[[int, ToClient], None]) -> None:
+        self._send = send
+        self._numbers = itertools.count(1)
+        self._asked: dict[int, _Asked] = {}
+
+    def ask(self, operator: int, query: Query, program: int | None) -> None:
+        """`program` is the connection of the session that the question names first; None: that is not here.
+
+        Raises:
+            ProtocolError: it names no threads.
+
+        """
+        threads = query.arguments[1:]
+        if not 0 < len(threads) <= THREADS_MAX or any(type(one) is not int or one < 0 for one in threads):
+            raise ProtocolError(f"where takes a session and the numbers of 1 to {THREADS_MAX} threads")
+        if program is None:
+            self._send(operator, Answer(query.number, None))
+            return
+        number = next(self._numbers)
+        timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, ())
+        self._asked[number] = _Asked(operator, query.number, program, timer)
+        self._send(program, Where(number, tuple(threads)))
+
+    def told(self, program: int, word: Stands) -> None:
+        """A program has answered."""
+        asked = self._asked.get(word.number)
+        if asked is not None and asked.program == program:
+            asked.timer.cancel()
+            self._answer(word.number, word.places[:THREADS_MAX])
+
+    def _answer(self, number: int, places: tuple[tuple[str, ...], ...]) -> None:
+        asked = self._asked.pop(number)
+        self._send(asked.operator, Answer(asked.number, places))

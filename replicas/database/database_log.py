@@ -1,0 +1,502 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The order of the log, decided by a database: stands where `Paxos` does. Sans-IO.
+
+One row says whose term it is, and nothing is written but in that term. A replica follows: once a heartbeat it reads
+what is new, and whether the leader lives. If he does not, it takes the next term, reads the log to its end, which is
+final from then on, and leads. After a lost connection it knows nothing, and begins by reading.
+
+A standby that is promoted may lack the end of the log. Whoever led last knows all that was answered, and gives it back
+as a snapshot. Anybody else waits for him, and then makes a new beginning in which no session goes on.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+import msgpack
+
+from dthreading.wire.group_ids import descends
+from replicas.database.requests import (
+    Answer,
+    Append,
+    Batch,
+    Chore,
+    Confirm,
+    Doubt,
+    Found,
+    Load,
+    Lost,
+    Question,
+    Read,
+    Save,
+    Take,
+    Written,
+)
+from replicas.paxos.log import link
+from replicas.paxos.messages import PeerMessage
+from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, Output, Role, Timing
+from replicas.paxos.values import decode_configuration, encode_ballot, encode_configuration
+
+__all__ = ["DatabaseLog"]
+
+BATCH_BYTES: Final = 1024 * 1024
+"""A batch takes no more entries once it has so much: whoever waits for it waits for all of it."""
+
+BATCH_ENTRIES: Final = 4096
+"""Nor more than so many, which are applied in one turn."""
+
+AWAITED_ELECTIONS: Final = 10
+"""For so many election timeouts the last leader is awaited where the log may have lost its end."""
+
+_COMMAND: Final = int(EntryKind.COMMAND)
+
+
+class DatabaseLog:
+    """One replica's part. The shell does as with `Paxos`; and after each turn it sees to `question` and `chore`.
+
+    Args:
+        replica: an id that the database has given.
+        address: where it listens.
+        slot, chain, configuration, promised: of the snapshot that it starts from.
+        leap: settings like the given ones, with which fences go on far above all that any group has given.
+
+    """
+
+    has_peers = False
+
+    def __init__(
+        self,
+        *,
+        replica: int,
+        address: str,
+        slot: int,
+        chain: int,
+        configuration: Configuration,
+        promised: Ballot,
+        leap: Callable[[bytes], bytes],
+        timing: Timing,
+        luck: Callable[[], float],
+        now_ms: int,
+    ) -> None:
+        self.replica = replica
+        self.configuration = configuration
+        self.chosen = self.told = slot
+        self.chain = chain
+        self.promised = promised
+        """The highest ballot that it has heard of, though the database may have lost it."""
+        self.ballot = NO_BALLOT
+        self.leader: int | None = None
+        self.leads = self.ready = False
+        self.guides: tuple[int, ...] = ()
+        self.calm_until_ms = 0
+
+        self.question: Question | None = None
+        """To be taken from here and asked; `heard` has its answer."""
+        self.chore: Chore | None = None
+        """Likewise, until `finished`."""
+        self.wants_cut = False
+        """Likewise: the replica is to write a snapshot."""
+        self.verdict = ""
+        """Why this replica has to be started anew. It asks nothing any more."""
+
+        self._address, self._leap, self._timing, self._luck = address, leap, timing, luck
+        self._now_ms = self.wake_ms = self._asked_ms = now_ms
+        self._output = Output()
+        self._asked: Question | None = None
+        self._planned: Question | None = None
+        self._read_due = True
+        self._at_chore = False
+        self._cut = self._saved = slot  # the newest snapshot here, and there
+        self._ending = ""  # the verdict, while the database is told
+
+        self._term = 0  # while it is this replica's
+        self._led = False  # nobody has led since this replica did, as far as it has seen
+        self._unanswered: Batch | None = None  # the last one that it has sent, unless that is known to be chosen
+        self._next: list[tuple[int, bytes]] = []
+        self._next_bytes = 0
+        self._flying: list[tuple[int, bytes]] = []
+        self._reconfiguration = 0  # the slot of the last configuration that was proposed
+        self._tokens: list[object] = []
+        self._flying_tokens: list[object] = []
+        self._successor: int | None = None
+
+        self._sign: tuple[int, ...] = ()  # of the leader's life, as it was seen last; none since a lost connection
+        self._silent_ms = self._back_ms = 0  # when he counts as silent; when all have had time to connect again
+        self._missed = 0  # so many reads have not found his connection
+        self._doubted_ms: int | None = None
+
+    # --- what it is, to read
+
+    @property
+    def role(self) -> Role:
+        if self.replica not in self.configuration.ids:
+            return Role.LEARNER
+        return Role.LEADER if self.leads else Role.FOLLOWER
+
+    @property
+    def follows(self) -> bool:
+        return self.leader not in {None, self.replica}
+
+    @property
+    def last_proposed(self) -> int:
+        return self.chosen + len(self._flying) + len(self._next) if self.leads else 0
+
+    @property
+    def changing(self) -> bool:
+        return self._reconfiguration > self.chosen
+
+    @property
+    def hands_over(self) -> bool:
+        """Whether `hand_over` has not reached the database yet."""
+        return self._successor is not None
+
+    def present(self) -> frozenset[int]:
+        """Members are those that are connected to the database."""
+        return frozenset(self.configuration.ids if self.leads else ())
+
+    def silent(self) -> frozenset[int]:
+        return frozenset()
+
+    def behind(self) -> dict[int, int]:
+        return {}
+
+    # --- what the replica asks
+
+    def propose_all(self, values: deque[bytes]) -> int | None:
+        if not self.ready:
+            return None
+        batch, before = self._next, len(self._next)
+        while values and self._next_bytes < BATCH_BYTES and len(batch) < BATCH_ENTRIES:
+            value = values.popleft()
+            batch.append((_COMMAND, value))
+            self._next_bytes += len(value)
+        return self.last_proposed if len(batch) > before else None
+
+    def reconfigure(self, configuration: Configuration) -> int | None:
+        return self._configure(configuration) if self.ready and not self.changing else None
+
+    def confirm(self, token: object) -> bool:
+        if self.ready:
+            self._tokens.append(token)
+        return self.ready
+
+    def hand_over(self, target: int | None = None) -> None:
+        if self.leads and not self.hands_over:
+            others = [member for member in self.configuration.ids if member != self.replica]
+            self._successor = target or max(others, default=0)  # in an upgrade the youngest is the one that stays
+
+    def compact(self, slot: int, chain: int) -> None:
+        del chain
+        self._cut = slot
+        if self.ready and slot > self._saved and not self._at_chore:
+            self._do(Save(self._term, Doubt.NONE))
+        self._read_due |= bool(self._term)
+
+    def installed(self, slot: int, configuration: Configuration, chain: int, promised: Ballot) -> None:
+        assert not self.leads
+        self._output.chosen = [entry for entry in self._output.chosen if entry.slot > slot]
+        if slot > self.chosen:
+            self.chosen = self._cut = slot
+            self.chain, self.configuration, self.promised = chain, configuration, max(self.promised, promised)
+            self._led, self._unanswered, self._read_due = False, None, True
+
+    def finished(self) -> None:
+        """The chore is over. The next read shows what has come of it."""
+        self._at_chore = False
+
+    def step(self, source: int, message: PeerMessage) -> None:
+        raise AssertionError(source, message)
+
+    def inform(self, replica: int) -> None:
+        """Nobody passes commands on."""
+
+    def synced(self, batch: int) -> None:
+        """Nothing is written here."""
+
+    def reigned(self, ballot: Ballot) -> None:
+        """`promised` is at or above it."""
+
+    # --- time, and what goes out
+
+    def tick(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        if now_ms >= self.wake_ms:
+            self._read_due, self.wake_ms = True, now_ms + self._timing.heartbeat_ms
+        self.calm_until_ms = self.wake_ms
+
+    def pass_on(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    @property
+    def due(self) -> bool:
+        wishes = self._planned or self._read_due or self._next or self._tokens or self.hands_over
+        return bool(wishes and self._asked is None) or not self._output.is_empty
+
+    def take(self) -> Output:
+        if self._asked is None and not self.verdict:
+            self._ask()
+        output, self._output = self._output, Output()
+        return output
+
+    def _ask(self) -> None:
+        question, self._planned = self._planned, None
+        if question is None and self._read_due and not self.hands_over:
+            question = Read(self.chosen)
+        elif question is None and self.leads:
+            question = self._write()
+        self._asked = self.question = question
+        self._asked_ms = self._now_ms
+
+    def _write(self) -> Question | None:
+        """A leader's next question. Whatever it is, it confirms those who have asked before it leaves."""
+        if self._next:
+            self._flying, self._next, self._next_bytes = self._next, [], 0
+            self._flying_tokens, self._tokens = self._tokens, []
+            first = self.chosen + 1
+            chain = _chain(self.chain, _entries(first, self.ballot, self._flying))
+            self._unanswered = Batch(first, self.chosen + len(self._flying), chain, msgpack.packb(self._flying))
+            append = Append(self._term, self._unanswered, begins=not self.ready)
+            if self._successor is not None:
+                self._planned = Take(self._term, self._term + 1, self._successor, Doubt.NONE)
+            return append
+        if self._successor is not None:
+            return Take(self._term, self._term + 1, self._successor, Doubt.NONE)
+        if self._tokens:
+            self._flying_tokens, self._tokens = self._tokens, []
+            return Confirm(self._term)
+        return None
+
+    def _do(self, chore: Chore) -> None:
+        self.chore, self._at_chore = chore, True
+
+    # --- what the database says
+
+    def heard(self, answer: Answer) -> None:
+        """The answer to the last question."""
+        asked, self._asked = self._asked, None
+        match asked, answer:
+            case Append(batch=batch), Written(done=True):
+                self._appended(batch)
+            case Confirm(), Written(done=True):
+                self._confirmed()
+            case Take(term=term, leader=leader), Written(done=True):
+                self._taken(term, leader)
+            case Read(after=after), Found():
+                if after == self.chosen:  # else a snapshot has come meanwhile
+                    self._read_due, self.wake_ms = False, self._now_ms + self._timing.heartbeat_ms
+                    self._found(answer)
+            case _, Written(done=False):
+                self._stand_back()
+            case _, Lost():
+                self._stand_back()
+                self._read_due = not isinstance(asked, Read)  # at once, but not again and again
+                self._sign, self._doubted_ms = (), None
+            case _:
+                raise AssertionError(asked, answer)
+        if self._ending and self._planned is None:
+            self.verdict = self._ending
+
+    def _appended(self, batch: Batch) -> None:
+        if not self.leads:
+            self._read_due = True
+            if batch.first == self.chosen + 1:
+                self._choose(batch)
+            return
+        self._hand_out(_entries(batch.first, self.ballot, self._flying), batch.chain)
+        self._flying, self.ready = [], True
+        self._confirmed()
+        if self._next:
+            self._ask()  # the database writes these while those are applied
+
+    def _confirmed(self) -> None:
+        self._output.confirmed += self._flying_tokens
+        self._flying_tokens = []
+
+    def _taken(self, term: int, leader: int) -> None:
+        self._stand_back()
+        self.ballot = self.promised = Ballot(term, leader)
+        if leader == self.replica:
+            self._term = term
+        else:
+            self.leader, self._led, self._read_due = leader or None, False, False
+            self.wake_ms = self._now_ms + self._timing.heartbeat_ms
+
+    def _stand_back(self) -> None:
+        self._term = self._next_bytes = self._reconfiguration = 0
+        self.leads = self.ready = False
+        self.leader = self._planned = self._successor = None
+        self._output.failed += self._flying_tokens + self._tokens
+        self._next, self._flying, self._tokens, self._flying_tokens = [], [], [], []
+        self._read_due = True
+
+    def _found(self, found: Found) -> None:
+        ours = self.configuration.cluster
+        if not (found.group == ours or descends(found.group, ours) or descends(ours, found.group)):
+            self.verdict = f"the database holds another group now, {found.group}, and not {ours}"
+            return
+        # Whether commits wait for a standby is noted with a term, so a change of that takes a new one.
+        is_ours = (found.term, found.leader, found.synchronous) == (self._term, self.replica, found.waits)
+        if self._term and (not is_ours or (self.leads and found.last != self.chosen)):
+            self._stand_back()
+        # A backup names a leader of its time. Had anybody taken a term since it was restored, its home would be here.
+        is_past = found.term < self.promised.round and found.home != found.here
+        if found.leader != self.replica and not is_past:
+            self._led, self._unanswered = False, None
+        self.ballot = Ballot(found.term, found.leader)
+        self.promised = max(self.promised, self.ballot)
+        self.told, self._saved = max(found.last, self.chosen), found.snapshot
+        if self.leads:
+            if (members := self._members(found)) != self.configuration.members:
+                self.reconfigure(self.configuration._replace(epoch=self.configuration.epoch + 1, members=members))
+        elif self._term:
+            self._begin(found)
+        else:
+            self._follow(found)
+
+    # --- following
+
+    def _follow(self, found: Found) -> None:
+        """Entries are handed out only while another leads, and so no client is here to be answered: what a database
+        shows may not have reached its standby.
+        """
+        now_ms, doubt = self._now_ms, self._doubt(found)
+        if doubt < Doubt.LOSS:
+            self._doubted_ms = None
+        elif self._doubted_ms is None:
+            self._doubted_ms = now_ms
+        awaited_ms = AWAITED_ELECTIONS * self._timing.election_ms
+        waited_ms = 0 if self._doubted_ms is None else now_ms - self._doubted_ms
+        knows_more = found.last < self.chosen
+        if self._lives(found) and not self._led:
+            self.leader = found.leader
+            if not knows_more:
+                self._catch_up(found)
+            elif waited_ms >= awaited_ms and found.doubt < Doubt.LOSS:
+                self._accuse(found)
+            return
+        self.leader = None
+        if doubt >= Doubt.LOSS and not self._led and (found.leader or knows_more):
+            # After the last leader, those go first who know more than the database.
+            stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
+        else:
+            # A leader's connection that is cut is there again by the next read.
+            stands = self._led or found.leader in {0, self.replica} or (self._missed != 1 and now_ms >= self._back_ms)
+        if stands:
+            self._planned = Take(found.term, self.promised.round + 1, self.replica, doubt)
+
+    def _lives(self, found: Found) -> bool:
+        """Whether another replica leads, and gives signs of life."""
+        now_ms, sign = self._now_ms, (found.term, found.beat, found.last)
+        if sign != self._sign or found.busy:
+            # His answers take as long as ours.
+            patience_ms = int(self._timing.election_ms * (1 + self._luck())) + 2 * (now_ms - self._asked_ms)
+            if not self._sign:
+                self._back_ms = now_ms + patience_ms
+            self._sign, self._silent_ms = sign, now_ms + patience_ms
+        is_connected = any(member.id == found.leader for member, _ in found.servers)
+        self._missed = 0 if is_connected else self._missed + 1
+        return is_connected and found.leader != self.replica and now_ms < self._silent_ms
+
+    def _doubt(self, found: Found) -> Doubt:
+        if found.here.system != found.home.system:
+            return Doubt.COPIED
+        has_moved = found.here.timeline != found.home.timeline
+        if found.last < self.chosen or (has_moved and not found.synchronous):
+            return max(found.doubt, Doubt.LOSS)
+        return max(found.doubt, Doubt.MOVED if has_moved else Doubt.NONE)
+
+    def _catch_up(self, found: Found) -> bool:
+        """Takes what is new. Whether that is all there is."""
+        for batch in found.batches:
+            if batch.first > self.chosen + 1:
+                break
+            if batch.first <= self.chosen or not self._choose(batch):
+                self._accuse(found)
+                return False
+        if found.last == self.chosen and found.chain == self.chain:
+            return True
+        if found.batches and found.batches[-1].last == self.chosen < found.last:
+            self._read_due = True
+        elif found.snapshot <= self.chosen:
+            self._accuse(found)
+        elif not self._at_chore:
+            self._do(Load())
+        return False
+
+    def _choose(self, batch: Batch) -> bool:
+        """Hands out what was read, unless it follows other entries than those here."""
+        try:
+            entries = _entries(batch.first, self.ballot, msgpack.unpackb(batch.entries))
+            is_sound = _chain(self.chain, entries) == batch.chain
+        except (ValueError, TypeError):
+            return False
+        if is_sound:
+            self._hand_out(entries, batch.chain)
+        return is_sound
+
+    def _hand_out(self, entries: list[Entry], chain: int) -> None:
+        self.chosen, self.chain, self._unanswered = entries[-1].slot, chain, None
+        self.told = max(self.told, self.chosen)
+        self._output.chosen += entries
+        for entry in entries:
+            if entry.kind == EntryKind.CONFIGURATION:
+                self.configuration = decode_configuration(entry.value)
+
+    def _accuse(self, found: Found) -> None:
+        """The log has gone on otherwise than this replica knows it, and its leader cannot know what was lost."""
+        self._stand_back()
+        self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
+        self._ending = f"the database has lost or changed entries of the log near slot {self.chosen}"
+
+    # --- from the term to the lead
+
+    def _begin(self, found: Found) -> None:
+        """The term is ours, and its commit has taken all before it to the standby."""
+        doubt = self._doubt(found)
+        if self._at_chore or (found.last >= self.chosen and not self._catch_up(found)):
+            return
+        if doubt >= Doubt.LOSS and not self._led:
+            self._save(doubt)
+        elif found.last < self.chosen:
+            self._save(Doubt.NONE)
+        elif self._unanswered is not None:
+            # Others may have read it from a primary that is no more.
+            self._planned = Append(self._term, self._unanswered, begins=False)
+        else:
+            self._lead(found, doubt)
+
+    def _save(self, doubt: Doubt) -> None:
+        if self._cut == self.chosen:
+            self._do(Save(self._term, doubt))
+        else:
+            self.wants_cut = True
+
+    def _lead(self, found: Found, doubt: Doubt) -> None:
+        self.leads = self._led = True
+        self.leader = self.replica
+        self._next = [(int(EntryKind.LEADS), encode_ballot(self.ballot))]
+        cluster, epoch, _, settings = self.configuration
+        settings = self._leap(settings) if doubt else settings
+        self._configure(Configuration(cluster, epoch + 1, self._members(found), settings))
+
+    def _members(self, found: Found) -> tuple[Member, ...]:
+        others = [member for member, _ in found.servers if member.id != self.replica]
+        return tuple(sorted([*others, Member(self.replica, self._address, b"")]))
+
+    def _configure(self, configuration: Configuration) -> int:
+        assert configuration.epoch == self.configuration.epoch + 1
+        self._next.append((int(EntryKind.CONFIGURATION), encode_configuration(configuration)))
+        self._reconfiguration = self.last_proposed
+        return self._reconfiguration
+
+
+def _entries(first: int, ballot: Ballot, values: list[tuple[int, bytes]]) -> list[Entry]:
+    return [Entry(slot, ballot, kind, value) for slot, (kind, value) in enumerate(values, first)]
+
+
+def _chain(chain: int, entries: list[Entry]) -> int:
+    for entry in entries:
+        chain = link(chain, entry)
+    return chain

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The process beside a replica that looks after the group's names. The replica starts it, and it ends with the replica.
+
+It is told of the members on standard input, a line each time, and says on standard output what belongs in the log.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+from typing import TYPE_CHECKING
+
+import dns.name
+
+from replicas.naming.addresses import Hosts
+from replicas.naming.name_server import NameServer
+from replicas.naming.responder import Responder
+from replicas.naming.route53_sync import Route53Sync
+from replicas.naming.view import View
+from replicas.naming.zone import TTL_S, zone_of
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+
+__all__ = ["main"]
+
+
+def main(argv: Sequence[str]) -> None:
+    """Look after the names until standard input ends."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--domain", required=True)
+    parser.add_argument("--sockets", type=int, nargs=2)
+    parser.add_argument("--route53")
+    arguments = parser.parse_args(argv)
+    logging.basicConfig(stream=sys.stdout, format="%(levelname)s %(message)s")
+    logging.getLogger("dthreading").setLevel(logging.INFO)
+    # What ends a replica may reach this process, too; and then the replica hands over first, and is asked meanwhile.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    asyncio.run(_run(dns.name.from_text(arguments.domain), arguments.sockets, arguments.route53))
+
+
+async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted: str | None) -> None:
+    server = keeping = None
+    if sockets is not None:
+        udp, tcp = (socket.socket(fileno=number) for number in sockets)
+        server = NameServer(udp, tcp, Responder(domain, None))
+        await server.start()
+    if hosted is not None:
+        keeping = Route53Sync(hosted)
+        kept = asyncio.ensure_future(keeping.run())
+        kept.add_done_callback(asyncio.Task.result)
+    hosts = Hosts()
+    async for view in _views():
+        await hosts.look_up(view.nodes)
+        zone = zone_of(domain, view, hosts.addresses, hosts.private)
+        if server is not None:
+            server.responder = Responder(domain, zone)
+        if keeping is not None:
+            keeping.told(zone, view)
+
+
+async def _views() -> AsyncIterator[View]:
+    """What the replica says; and the same again after a while, since names may have moved."""
+    lines = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    view: View | None = None
+    hearing = asyncio.ensure_future(lines.readline())
+    while True:
+        done, _ = await asyncio.wait({hearing}, timeout=TTL_S)
+        if done:
+            line = hearing.result()
+            if not line:
+                os._exit(0)  # a thread may be in the middle of a look-up, or wait for Amazon
+            view = View.of_line(line)
+            hearing = asyncio.ensure_future(lines.readline())
+        if view is not None:
+            yield view
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The sockets of the name server: packets in, answers out, by UDP and TCP."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from typing import TYPE_CHECKING, Any, Final
+
+from replicas.naming.responder import TCP_BYTES_MAX
+
+if TYPE_CHECKING:
+    from replicas.naming.responder import Responder
+
+__all__ = ["NameServer"]
+
+PACKETS_AT_ONCE: Final = 64
+"""Answered before anything else has its turn."""
+
+CONNECTIONS_MAX: Final = 200
+"""By TCP, at one time. Who comes beyond that is turned away, and asks another replica."""
+
+IDLE_S: Final = 10.0
+"""How long a connection may say nothing, or take nothing."""
+
+IP_PKTINFO: Final = 8
+"""Linux's number of it, which `socket` does not have everywhere."""
+
+PACKET_INFO: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, IP_PKTINFO),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
+}
+
+
+class NameServer:
+    """Answers on these two sockets.
+
+    Args:
+        udp: bound.
+        tcp: bound to the same port.
+        responder: knows the answers, until another one is set.
+
+    """
+
+    def __init__(self, udp: socket.socket, tcp: socket.socket, responder: Responder) -> None:
+        self.responder = responder
+        self._udp = udp
+        self._tcp = tcp
+        self._connections = 0
+
+    async def start(self) -> None:
+        """Answer from now on."""
+        # A machine has several addresses: an answer must come from the one that was asked, which only the system knows.
+        self._udp.setsockopt(*PACKET_INFO[socket.AddressFamily(self._udp.family)], 1)
+        self._udp.setblocking(False)
+        asyncio.get_running_loop().add_reader(self._udp, self._packets)
+        await asyncio.start_server(self._connected, sock=self._tcp, limit=TCP_BYTES_MAX + 2)
+
+    def _packets(self) -> None:
+        for _ in range(PACKETS_AT_ONCE):
+            try:
+                packet, asked, _, asker = self._udp.recvmsg(TCP_BYTES_MAX, 128)
+            except OSError:  # there is none, or an earlier answer found nobody
+                return
+            answer = self.responder.answer(packet, udp=True)
+            if answer is not None:
+                with contextlib.suppress(OSError):  # the asker's look-out: he asks again
+                    self._udp.sendmsg([answer], [_from(*about) for about in asked], 0, asker)
+
+    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._connections += 1
+        try:
+            while self._connections <= CONNECTIONS_MAX:
+                async with asyncio.timeout(IDLE_S):
+                    packet = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+                    answer = self.responder.answer(packet, udp=False)
+                    if answer is None:
+                        break
+                    writer.write(len(answer).to_bytes(2) + answer)
+                    await writer.drain()
+        except TimeoutError:
+            writer.transport.abort()
+        except (OSError, EOFError):
+            pass
+        finally:
+            self._connections -= 1
+            writer.close()
+
+
+def _from(level: int, kind: int, data: Any) -> tuple[int, int, Any]:
+    """What says which address a packet came to, as what says which one its answer leaves from."""
+    if level == socket.IPPROTO_IP:
+        # struct in_pktinfo: the interface, the address to send from, the address that was asked.
+        return level, kind, bytes(4) + data[4:8] + bytes(4)
+    return level, kind, data

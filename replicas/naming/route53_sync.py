@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When Amazon's records are looked at: after a change, while this replica leads, and from time to time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from replicas.naming import route53
+
+if TYPE_CHECKING:
+    from replicas.naming.view import View
+    from replicas.naming.zone import Zone
+
+__all__ = ["Route53Sync"]
+
+log = logging.getLogger("dthreading.naming")
+
+BETWEEN_S: Final = 2.0
+"""Before the records are looked at again, which takes three requests: an account may make five a second."""
+
+CHECK_S: Final = 600.0
+"""How long it may take until what somebody else has changed there is mended."""
+
+AGAIN_MAX_S: Final = 300.0
+"""The longest pause after failures, each of which doubles it."""
+
+
+class Route53Sync:
+    """Keeps the records in one hosted zone.
+
+    Args:
+        hosted: its name or id.
+
+    """
+
+    def __init__(self, hosted: str) -> None:
+        self._hosted = hosted
+        self._wanted: tuple[Zone, View] | None = None
+        self._changed = asyncio.Event()
+
+    def told(self, zone: Zone, view: View) -> None:
+        """What is known now. Only the leader's word counts."""
+        wanted = (zone, view) if view.leads else None
+        if wanted != self._wanted:
+            self._wanted = wanted
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Until it is cancelled."""
+        client: Any = None
+        again_s = BETWEEN_S
+        while True:
+            self._changed.clear()
+            pause_s = CHECK_S
+            wanted = self._wanted
+            if wanted is not None:
+                try:
+                    client = client or await asyncio.to_thread(route53.connect)
+                    count = await asyncio.to_thread(route53.keep, client, self._hosted, *wanted)
+                    again_s = BETWEEN_S
+                    if count:
+                        log.info("Route 53 has the members of epoch %d now", wanted[1].epoch)
+                except Exception as error:  # noqa: BLE001 - whatever it is, it is said and tried again
+                    client = None  # which has looked for credentials once, and they may have come since
+                    pause_s = again_s = min(2 * again_s, AGAIN_MAX_S)
+                    log.warning("the records in Route 53 are not kept: %s; again in %g s", error, again_s)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), pause_s)
+            await asyncio.sleep(BETWEEN_S)

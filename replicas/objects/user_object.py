@@ -1,0 +1,400 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An object of a user's own class, as replicas have it: bytes that none of them looks into, and the calls that wait.
+
+Methods run in the leader's host (`replicas/classes`), and an entry `Ran` says what came of them. It counts only if it
+goes on from the very state that is here, and if all whom it answers still wait. So each replica checks what a leader
+has guessed, and a wrong guess changes nothing.
+"""
+
+# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from replicas.classes.host_messages import LEFT, Change, Key, Step, Stored, Word, unpack
+from replicas.objects.base import PARKED, Caller, Host, Refused, Replicated, operation
+from replicas.objects.class_catalogue import Definition
+from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE
+from replicas.objects.wait_queue import Waiter, WaitQueue
+
+__all__ = ["Ran", "UserObject", "is_asked", "key_of", "outdated"]
+
+ROW_BYTES: Final = 64 * 1024
+ROW_ENTRIES: Final = 200
+"""What one row of a snapshot holds: so much can be written between two messages."""
+
+_UNKNOWN: Final = Refused("outcome_unknown", "the call may have happened, once: the group is being upgraded")
+
+
+class Ran(NamedTuple):
+    """A leader's host has run methods of an object. Nothing, unless the machine version is 3 or more."""
+
+    object: int
+    after: tuple[int, ...]
+    """The name of the state that it goes on from."""
+    name: tuple[int, ...]
+    """That of the state which it leaves. No two have the same."""
+    calls: tuple[bytes, ...]
+    """Frames of clients that are in the log by this alone. They are applied first, whether it counts or not."""
+    steps: tuple[tuple[Any, ...], ...]
+    change: bytes
+    part: int
+    """A large change comes in several entries: so many have come before."""
+    is_whole: bool
+    """With this one it is all there."""
+    now_ms: int
+    due_ms: Any
+    listens: bool
+    trouble: str
+
+
+class _Row(IntEnum):
+    """What a row of a snapshot is. Those of machine version 2 begin with a text."""
+
+    IMAGE = 0
+    ENTRIES = 1
+    PART = 2
+    EVENT = 3
+
+
+def outdated(name: str, version: int, known: int) -> Refused:
+    """What a program hears that knows an older version of the class than the group has."""
+    why = f"the group has version {version} of {name}, and this program version {known}: start it with the newer class"
+    return Refused("class_mismatch", why, True)
+
+
+def key_of(waiter: Waiter) -> Key:
+    """What its call is named by."""
+    return waiter.session, waiter.call_slot, waiter.number
+
+
+def is_asked(waiter: Waiter) -> bool:
+    """Whether it waits at a guard, as (method, arguments). Until a host has seen it, it says whether it may, too."""
+    return len(waiter.payload) == 2
+
+
+class UserObject(Replicated):
+    """See above. Its arguments are the name of the class, and what that was called with."""
+
+    kind = "Object"
+    since = CLASSES_SINCE
+    tells_parked = False
+
+    def __init__(self, host: Host, *arguments: Any) -> None:
+        super().__init__(host, *arguments[:2])
+        if tuple(map(type, arguments)) not in {(str, bytes), (str, bytes, int, str)}:
+            raise Refused("type", "an object of a user's class is made of the name of that and its arguments")
+        self._wanted = arguments[2:]
+        self.state: tuple[int, ...] = ()
+        """The name of the state."""
+        self.image = b""
+        """The instance, pickled. Empty: it is still to be made."""
+        self.tables: dict[int, dict[int, bytes]] = {}
+        """Entries of its large dicts."""
+        self.written_by = (0, "")
+        self.is_fresh = True
+        self.callers: dict[int, None] = {}
+        """Sessions whose end the class wants to hear of."""
+        self.missed: list[int] = []
+        """Those that have ended, of which it has not heard yet."""
+        self.due_ms: int | None = None
+        self.trouble = ""
+        self.waiting = WaitQueue(self)
+        self.rows: list[tuple[Any, ...]] = []
+        """The instance, as machine version 2 has stored it."""
+        self.journal: list[tuple[Any, ...]] = []
+        """What has happened to it since, in entries of that version. The first host does it once more."""
+        self._journal_program = b""
+        self._parts: list[bytes] = []
+        self._pieces: list[bytes] = []
+
+    # --- which clients may use it
+
+    def admit(self, arguments: tuple[Any, ...]) -> bool:
+        if len(arguments) == 4 and arguments[0] == self.arguments[0]:  # else it is for another class
+            self._check_class(*arguments[2:])
+        return arguments[:2] == self.arguments
+
+    def named(self) -> None:
+        if self._wanted:
+            self._check_class(*self._wanted)
+
+    @property
+    def definition(self) -> Definition:
+        """Its class. Raises Refused where the group has none of that name."""
+        found = self.host.classes.find(self.namespace, self.arguments[0], ready=not self._is_former)
+        if found is None:
+            raise Refused("class_mismatch", f"the group does not know the class {self.arguments[0]}")
+        return found
+
+    def _check_class(self, version: int, digest: str) -> None:
+        """A client and the group have to mean the same."""
+        name, definition = self.arguments[0], self.definition
+        if definition.version > version:
+            raise outdated(name, definition.version, version)
+        if definition.version < version:
+            known = definition.version
+            raise Refused("class_mismatch", f"the group has version {known} of {name}, and this program {version}")
+        if definition.digest not in {digest, ""}:
+            raise Refused(
+                "class_mismatch",
+                f"the group has another text of version {version} of {name}, so give this one a higher version",
+            )
+
+    # --- what callers do
+
+    @operation(takes=True)
+    def call(self, call: Caller, method: str, arguments: bytes, waits: bool = True) -> Any:
+        """Answers the bytes of what the method returns; True for the object itself; (class, details, module, line) of
+        what it raises; False where it would have to wait and may not.
+        """
+        self.definition  # noqa: B018 - refuses it
+        if self._is_former:
+            self._note(Word.TIME, self.host.now_ms)
+            self._note(Word.CALL, (call.session, call.call_slot, call.number), method, arguments, waits, False)
+            self._listen_to(call.session)
+        return self._park(call, (method, arguments, waits))
+
+    @operation(reads=True)
+    def look(self, call: Caller, method: str, arguments: bytes) -> Any:
+        """The same for a method that is marked to change nothing. A leader's own clients need no entry for it."""
+        self.definition  # noqa: B018 - refuses it
+        return self._park(call, (method, arguments, True))
+
+    def _park(self, call: Caller, payload: tuple[Any, ...]) -> Any:
+        call.park(self.waiting, payload)
+        self.host.tell_leader(self, Word.CALL, next(reversed(self.waiting)))
+        return PARKED
+
+    @operation(reads=True)
+    def is_made(self, call: Caller) -> bool:
+        """Whether anybody has called it."""
+        return bool(self.image or self.rows or self.journal)
+
+    @operation
+    def reset(self, call: Caller) -> None:
+        """Starts anew, as it was made. Those who wait go on waiting."""
+        self.definition  # noqa: B018 - refuses it
+        if self._is_former or self.journal:
+            self._note(Word.RESET)
+        else:
+            self.image, self.tables, self.rows, self.is_fresh = b"", {}, [], True
+            self.due_ms, self.trouble = None, ""
+        self.superseded()
+
+    def superseded(self) -> None:
+        """What a host has of it is out of date: it was reset or dropped, or its class is another one."""
+        if not self._is_former:
+            self.state = (self.host.applied,)
+        self.host.tell_leader(self, Word.DROP, None)
+
+    # --- what a host is given, and what it has done
+
+    def for_host(self) -> Stored:
+        """All that a host needs."""
+        known, waiting = self.definition, [(key_of(waiter), waiter.payload) for waiter in self.waiting]
+        tables = {number: {**entries} for number, entries in self.tables.items()}
+        state = self.written_by, self.image, tables, self.rows, [*self.journal], waiting
+        return Stored(self.name, known.data, known.version, self.arguments[1], *state)
+
+    def fits(self, ran: Ran) -> bool:
+        """Whether that entry counts."""
+        if ran.after != self.state:
+            return False
+        for step, key, _ in ran.steps:
+            if step == Step.UNCALLED:
+                if key[:2] == LEFT and key[2] not in self.missed:
+                    return False
+            elif step != Step.WAITS and self.waiting.find(*key) is None:
+                return False
+        return True
+
+    def ran(self, ran: Ran) -> None:
+        """An entry that fits."""
+        self.state = ran.name
+        self._parts[ran.part :] = [ran.change]
+        if not ran.is_whole:
+            return
+        change, self._parts = b"".join(self._parts), []
+        if change:
+            self._change(Change(*unpack(change)))
+        self.due_ms, self.trouble = ran.due_ms, ran.trouble
+        for step, key, value in ran.steps:
+            if step == Step.UNCALLED:
+                if key[:2] == LEFT:
+                    self.missed.remove(key[2])
+            elif (waiter := self.waiting.find(*key)) is not None:
+                if ran.listens and waiter.operation.takes:
+                    self._listen_to(waiter.session)
+                self._step(waiter, step, value)
+
+    def _change(self, change: Change) -> None:
+        if change.hunks:
+            pieces: list[bytes | memoryview] = []
+            image, at = memoryview(self.image), 0
+            for start, end, new in change.hunks:
+                pieces += (image[at:start], new)
+                at = end
+            self.image = b"".join((*pieces, image[at:]))
+        for number, changed in change.tables.items():
+            if changed is None:
+                self.tables.pop(number, None)
+                continue
+            entries = self.tables.setdefault(number, {})
+            for serial, piece in changed.items():
+                if piece is None:
+                    entries.pop(serial, None)
+                else:
+                    entries[serial] = piece
+        self.written_by, self.is_fresh = change.written_by, self.is_fresh and change.is_as_made
+        self.rows, self.journal, self._journal_program = [], [], b""
+
+    def _step(self, waiter: Waiter, step: int, value: Any) -> None:
+        if step in {Step.WAITS, Step.SENT_ON}:
+            if not is_asked(waiter):  # the line is in the order in which a host has seen them
+                waiter.leave()
+                self.waiting.park(waiter)
+                self.host.tell_parked(waiter)
+            waiter.amend(value if step == Step.SENT_ON else waiter.payload[:2])
+            return
+        waiter.leave()
+        if step == Step.REFUSED:
+            waiter.refuse(Refused(*value))
+        else:
+            waiter.answer(value)
+
+    def _listen_to(self, session: int) -> None:
+        if session not in self.callers:
+            self.callers[session] = None
+            self.host.stake(session, self)
+
+    # --- entries of machine version 2, whose replicas ran each method themselves
+
+    @property
+    def _is_former(self) -> bool:
+        return self.host.limits.machine_version < HOSTS_SINCE
+
+    def _note(self, *event: Any) -> None:
+        if not self.journal:
+            self.is_fresh = False
+            self.journal += [(Word.WAITING, key_of(one), *one.payload) for one in self.waiting if is_asked(one)]
+        known = self.host.classes.find(self.namespace, self.arguments[0])
+        if known is not None and known.data != self._journal_program:
+            self._journal_program = known.data
+            self.journal.append((Word.CLASS, known.version, known.data))
+            if known.has_timers:
+                self.host.timed[self.number] = self
+        self.journal.append(event)
+
+    def told_time(self) -> None:
+        """The log has told the time, and something may have been due."""
+        self._note(Word.TIME, self.host.now_ms)
+
+    # --- the door's other hooks
+
+    def withdrawn(self, waiter: Waiter) -> None:
+        self.abandoned(waiter, self.waiting)
+        waiter.leave()
+        if self.journal:
+            waiter.refuse(_UNKNOWN)
+        else:
+            waiter.answer(False)
+
+    def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
+        if self._is_former:
+            self._note(Word.GONE, key_of(waiter))
+        elif self.journal:
+            self.journal.append((Word.GONE, key_of(waiter)))
+            self.superseded()
+        self.host.tell_leader(self, Word.GONE, key_of(waiter))
+
+    def session_ended(self, session: int) -> None:
+        del self.callers[session]
+        if self._is_former:
+            self._note(Word.LEFT, session)
+        else:
+            self.missed.append(session)
+            self.host.tell_leader(self, Word.LEFT, session)
+
+    def dropped(self) -> None:
+        self.host.timed.pop(self.number, None)
+        self.superseded()
+
+    def holders(self) -> Iterable[int]:
+        return tuple(self.callers)
+
+    def is_initial(self) -> bool:
+        return self.is_fresh
+
+    def sight(self) -> dict[str, Any]:
+        name = str(self.arguments[0])
+        shown = {"kind": name.rpartition(".")[2], "class": name, "version": self.written_by[0]}
+        return {**shown, "trouble": self.trouble} if self.trouble else shown
+
+    def title(self, waiter: Waiter) -> str:
+        return f"{str(self.arguments[0]).rpartition('.')[2]}.{waiter.payload[0]}"
+
+    # --- snapshots
+
+    def dump(self) -> tuple[Any, ...]:
+        version, digest = self.written_by
+        return (
+            version,
+            self.is_fresh,
+            tuple(self.callers),
+            self.due_ms,
+            self.trouble,
+            tuple(self.missed),
+            digest,
+            self.state,
+        )
+
+    def load(self, state: tuple[Any, ...]) -> None:
+        version, self.is_fresh, callers, self.due_ms, self.trouble, missed, *rest = state
+        digest, self.state = rest if len(rest) == 2 else ("", ())  # machine version 2 has neither
+        self.written_by, self.callers, self.missed = (version, digest), dict.fromkeys(callers), [*missed]
+
+    def dump_rows(self) -> Iterable[Any]:
+        tables = {number: {**entries} for number, entries in self.tables.items()}
+        return _rows(self.rows, self.image, tables, [*self._parts], [*self.journal])
+
+    def load_row(self, row: Any) -> None:
+        match row:
+            case _Row.IMAGE, piece:
+                self._pieces.append(piece)
+            case _Row.ENTRIES, number, *flat:
+                self.tables.setdefault(number, {}).update(zip(flat[::2], flat[1::2], strict=True))
+            case _Row.PART, part:
+                self._parts.append(part)
+            case _Row.EVENT, *event:
+                self.journal.append(tuple(event))
+                if event[0] == Word.CLASS:
+                    self._journal_program = event[2]
+            case _:
+                self.rows.append(row)
+
+    def restored(self) -> None:
+        self.image, self._pieces = b"".join(self._pieces), []
+        known = self.host.classes.find(self.namespace, self.arguments[0])
+        if self._is_former and known is not None and known.has_timers and (self.journal or self.due_ms is not None):
+            self.host.timed[self.number] = self
+
+
+def _rows(
+    former: list[Any], image: bytes, tables: dict[int, dict[int, bytes]], parts: list[bytes], journal: list[Any]
+) -> Iterator[tuple[Any, ...]]:
+    yield from former
+    for start in range(0, len(image), ROW_BYTES):
+        yield _Row.IMAGE, image[start : start + ROW_BYTES]
+    for number, entries in tables.items():
+        left = iter(entries.items())
+        for _ in range(0, len(entries) or 1, ROW_ENTRIES):
+            yield _Row.ENTRIES, number, *[part for entry in islice(left, ROW_ENTRIES) for part in entry]
+    for part in parts:
+        yield _Row.PART, part
+    for event in journal:
+        yield _Row.EVENT, *event

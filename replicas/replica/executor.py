@@ -1,0 +1,428 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a leader gives to the hosts of users' classes, and what it proposes of what comes back.
+
+A call goes to a host as it comes, and into the log together with its outcome: one entry, for all that a host has run in
+one go. A host goes on from its own last state, ahead of the log. When an entry has not counted, or something else has
+changed the object, the host begins anew from what the log has. Nothing here is needed for safety: see `objects/custom`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from dthreading.wire.limits import COMMAND_BYTES_MAX
+from replicas.classes.host_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Word
+from replicas.machine.log_commands import codec
+from replicas.objects.base import Refused
+from replicas.objects.machine_limits import HOSTS_SINCE
+from replicas.objects.user_object import Ran, UserObject, is_asked, key_of
+from replicas.replica.timers import Timers
+
+if TYPE_CHECKING:
+    from dthreading.wire.messages import Call
+    from replicas.machine.core import Effects, Machine
+
+__all__ = ["Executor"]
+
+CARRIED_BYTES_MAX: Final = 64 * 1024
+"""A larger call has an entry of its own, so that there is room for the answer in the next."""
+
+PART_BYTES: Final = 4 * 1024 * 1024
+"""The most of a change in one entry."""
+
+AGAIN_MS: Final = 1_000
+"""A guard that may look at the clock is asked again so often."""
+
+REST_MS: Final = 60_000
+"""What nobody has called, and has ended a host, is not tried again for so long."""
+
+IDLE_MS: Final = 600_000
+"""An object that nobody has called for so long leaves its host, which ends with its last one."""
+
+HOSTS_MAX: Final = 8
+"""A slow object keeps its host for itself while there are fewer. Each takes 15 MB, and what its classes import."""
+
+
+class _Call(NamedTuple):
+    """One that a host has and the state has not."""
+
+    body: bytes
+    call: Call
+    reading: Any
+    """Who asks, if it is a confirmed read."""
+
+
+class _Host:
+    """One process."""
+
+    def __init__(self, number: int, environment: tuple[str, ...]) -> None:
+        self.number = number
+        self.environment = environment
+        self.runs: dict[int, _Run] = {}
+        self.told_ms = -1
+
+
+class _Run:
+    """One object, as far as this leader has to do with it."""
+
+    def __init__(self, known: UserObject) -> None:
+        self.known = known
+        self.host: _Host | None = None
+        self.number = 0
+        self.state: tuple[int, ...] = ()
+        """The name of the last state that was proposed."""
+        self.calls: dict[Key, _Call] = {}
+        self.flying: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
+        """By name, entries that are not applied yet, each with what reads have seen in its state."""
+        self.poison: dict[Key, tuple[Any, ...]] = {}
+        """What has ended a host, and why: the leader answers it itself."""
+        self.due_ms = known.due_ms
+        self.asks_ms: int | None = None
+        self.rests_until_ms = 0
+        self.used_ms = 0
+        self.slow: tuple[Key, int] | None = None
+        """What takes long, and since when."""
+
+
+class Executor:
+    """See above. Times are milliseconds since 1970.
+
+    Args:
+        propose: puts a command into the log.
+        tell: says something to the host of that number, which `(None, environment)` starts and None ends.
+        answer: gives a read its answer. None: it has to go through the log.
+
+    """
+
+    def __init__(
+        self,
+        propose: Callable[[bytes], None],
+        tell: Callable[[int, tuple[Any, ...] | None], None],
+        answer: Callable[[Any, Any], None],
+    ) -> None:
+        self._propose, self._tell, self._answer = propose, tell, answer
+        self.now_ms = 0
+        self.alarms = Timers()
+        self._machine: Machine | None = None
+        self._ballot = (0, 0)
+        self._numbers = count(1)
+        self._runs: dict[int, _Run] = {}
+        self._hosts: dict[int, _Host] = {}
+        self._open: dict[tuple[str, ...], _Host] = {}
+        """By environment, the host that takes more objects."""
+
+    # --- from role to role
+
+    def reign(self, machine: Machine) -> None:
+        """Its replica leads, and has applied all that was before."""
+        if self._machine is not None or machine.limits.machine_version < HOSTS_SINCE:
+            return
+        self._machine, self._ballot = machine, machine.ballot_in_force
+        for known in machine.registry.numbers.values():
+            if isinstance(known, UserObject) and (known.waiting or known.missed or known.journal or known.due_ms):
+                self._go_on(self._run_of(known))
+
+    def resign(self) -> list[Any]:
+        """It leads no more. Returns the reads that have no answer; calls are pending where their clients are."""
+        readings = [one.reading for run in self._runs.values() for one in run.calls.values() if one.reading]
+        for number in self._hosts:
+            self._tell(number, None)
+        self._machine, self._runs, self._hosts, self._open, self.alarms = None, {}, {}, {}, Timers()
+        return readings
+
+    # --- what comes
+
+    def takes(self, body: bytes, call: Call, reading: Any = None) -> bool:
+        """Whether a host has that call now. If not, it is for the log."""
+        session = self._machine.sessions.get(call.session) if self._machine is not None else None
+        known = session.handles.get(call.handle) if session is not None else None
+        if (
+            session is None
+            or not isinstance(known, UserObject)
+            or known.fault is not None
+            or len(body) > CARRIED_BYTES_MAX
+        ):
+            return False
+        call_slot = session.call_slots.get(call.call_slot)
+        if call_slot is not None and (call_slot.number >= call.number or call_slot.waiter is not None):
+            return False
+        if known.operations[call.operation].misfit(call.arguments) is not None:
+            return False
+        run, key = self._run_of(known), (call.session, call.call_slot, call.number)
+        if key not in run.calls:
+            run.calls[key] = _Call(body, call, reading)
+            self._hand(run, *_asked(key, run.calls[key]))
+        elif reading is not None:  # asked again, on another connection
+            return False
+        return True
+
+    def applied(self, effects: Effects) -> None:
+        """An entry was applied that concerns users' objects."""
+        if self._machine is None:
+            return
+        runs = {known.number: self._run_of(known) for known, _, _ in effects.news if isinstance(known, UserObject)}
+        for known, word, about in effects.news:
+            run = runs[known.number]
+            if word == Word.DROP:
+                self._stop(run)
+                run.due_ms, run.rests_until_ms = run.known.due_ms, 0
+            elif word != Word.CALL:
+                self._say(run, word, about)
+            elif about.queue is not None and key_of(about) not in run.calls:
+                self._say(run, word, key_of(about), *(*about.payload, True)[:3], False)
+        if effects.ran is not None and (number := effects.ran[0].object) in self._runs:
+            runs[number] = self._runs[number]
+            self._landed(runs[number], *effects.ran)
+        for run in runs.values():
+            self._go_on(run)
+
+    def tick(self) -> None:
+        """Time has passed."""
+        for number in self.alarms.take(self.now_ms):
+            run = self._runs[number]
+            if self.now_ms >= run.used_ms + IDLE_MS and not (run.known.waiting or run.calls or run.flying):
+                self._stop(run)
+            if run.host is not None:
+                self._ring(run)
+            self._go_on(run)
+
+    def host_said(self, number: int, message: Done | Failed) -> None:
+        """A host has run something, or is no more."""
+        host = self._hosts.get(number)
+        if host is None:
+            return
+        if isinstance(message, Failed):
+            self._failed(host, message)
+        elif (run := host.runs.get(message.run)) is not None:
+            run.slow, run.due_ms = None, message.due_ms
+            run.asks_ms = self.now_ms + AGAIN_MS if message.asks_again else None
+            if message.steps or message.change:
+                self._log(run, message)
+            if message.seen and run.flying:
+                run.flying[run.state] += message.seen
+            else:
+                self._show(run, message.seen)
+            self._go_on(run)
+
+    def host_is_slow(self, number: int, slow: int, key: Key, for_ms: int) -> None:
+        """That run takes long over a call: the other objects go on in another host."""
+        host = self._hosts.get(number)
+        if host is None or slow not in host.runs:
+            return
+        host.runs[slow].slow = key, self.now_ms - for_ms
+        if key != MAKING and len(self._hosts) < HOSTS_MAX and self._open.get(host.environment) is host:
+            del self._open[host.environment]
+            for run in [run for run in host.runs.values() if run.number != slow]:
+                self._stop(run)
+                self._go_on(run)
+
+    def slow(self) -> Iterator[tuple[UserObject, str, float]]:
+        """For people: objects whose host is busy with them, in which method, and for how many seconds."""
+        for run in [run for host in self._hosts.values() for run in host.runs.values() if run.slow is not None]:
+            assert run.slow is not None
+            yield run.known, _title(run, run.slow[0]), (self.now_ms - run.slow[1]) / 1000
+
+    # --- towards the host
+
+    def _run_of(self, known: UserObject) -> _Run:
+        run = self._runs.get(known.number)
+        if run is None:
+            run = self._runs[known.number] = _Run(known)
+        return run
+
+    def _hand(self, run: _Run, *message: Any) -> None:
+        if run.host is None:
+            self._go_on(run)
+        else:
+            self._say(run, *message)
+
+    def _say(self, run: _Run, word: int, *about: Any) -> None:
+        """To its host, if it has one: the next one hears all that matters when it loads the object."""
+        host = run.host
+        if host is None:
+            return
+        if host.told_ms != self.now_ms:
+            host.told_ms = self.now_ms
+            self._tell(host.number, (Word.TIME, 0, self.now_ms))
+        if word == Word.CALL:
+            run.used_ms = self.now_ms
+            if self._is_due(run):
+                self._ring(run)
+        self._tell(host.number, (word, run.number, *about))
+
+    def _is_due(self, run: _Run) -> bool:
+        return run.due_ms is not None and max(run.due_ms, run.rests_until_ms) <= self.now_ms
+
+    def _ring(self, run: _Run) -> None:
+        is_due = self._is_due(run)
+        if is_due or (run.asks_ms is not None and run.asks_ms <= self.now_ms):
+            run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host says them anew
+            self._say(run, Word.RING, is_due)
+
+    def _go_on(self, run: _Run) -> None:
+        """Gives it to a host if there is something to do, and sets its alarm."""
+        known = run.known
+        by_itself = bool(known.missed or known.journal)
+        if run.host is None and not run.flying:
+            run.due_ms = None if known.fault is not None else known.due_ms
+            is_time = self._is_due(run) or (by_itself and run.rests_until_ms <= self.now_ms)
+            if run.calls or (known.fault is None and (known.waiting or run.poison or is_time)):
+                self._begin(run)
+        times = [] if run.due_ms is None else [max(run.due_ms, run.rests_until_ms)]
+        if run.host is not None:
+            idle_ms = run.used_ms + IDLE_MS
+            times.append(idle_ms if idle_ms > self.now_ms else self.now_ms + IDLE_MS)
+            times += [run.asks_ms] if run.asks_ms is not None else []
+        elif run.flying:
+            times = []
+        elif run.rests_until_ms > self.now_ms:
+            times.append(run.rests_until_ms)
+        elif not times:
+            del self._runs[known.number]
+        self.alarms.set(known.number, min(times, default=None))
+
+    def _begin(self, run: _Run) -> None:
+        """From what the log has."""
+        known = run.known
+        run.state = known.state
+        try:
+            if known.fault is not None:
+                raise known.fault.fresh()
+            definition = known.definition
+        except Refused as refusal:
+            run.due_ms = None
+            unseen = [*run.calls, *(key_of(waiter) for waiter in known.waiting if not is_asked(waiter))]
+            run.poison |= dict.fromkeys(unseen, (refusal.code, refusal.message))
+            self._refuse(run)
+            return
+        if self._refuse(run):
+            return
+        host = run.host = self._host_for(definition.environment)
+        run.number, run.used_ms = next(self._numbers), self.now_ms
+        host.runs[run.number] = run
+        self._say(run, Word.LOAD, *known.for_host())
+        for session in known.missed:
+            self._say(run, Word.LEFT, session)
+        self._ring(run)
+        for key, one in run.calls.items():
+            if known.waiting.find(*key) is None:
+                self._say(run, *_asked(key, one))
+
+    def _host_for(self, environment: tuple[str, ...]) -> _Host:
+        host = self._open.get(environment)
+        if host is None:
+            host = self._open[environment] = _Host(next(self._numbers), environment)
+            self._hosts[host.number] = host
+            self._tell(host.number, (None, environment))
+        return host
+
+    def _stop(self, run: _Run) -> None:
+        """Its host forgets it."""
+        host = run.host
+        if host is None:
+            return
+        self._say(run, Word.DROP)
+        del host.runs[run.number]
+        run.host = run.asks_ms = run.slow = None
+        if not host.runs and (self._open.get(host.environment) is not host or self.now_ms >= run.used_ms + IDLE_MS):
+            self._end(host)
+
+    def _end(self, host: _Host) -> None:
+        del self._hosts[host.number]
+        if self._open.get(host.environment) is host:
+            del self._open[host.environment]
+        self._tell(host.number, None)
+
+    def _failed(self, host: _Host, failure: Failed) -> None:
+        """Whose fault it is hears of it, and all else goes on elsewhere. Where a host cannot be started, all hear."""
+        self._end(host)
+        for run in host.runs.values():
+            run.host = run.asks_ms = run.slow = None
+            if failure.run == run.number or (not failure.run and failure.code):
+                self._blame(run, failure.key, failure.code, failure.why)
+        for run in host.runs.values():
+            self._go_on(run)
+
+    def _blame(self, run: _Run, key: Key, code: str, why: str) -> None:
+        keys = [key]
+        if key == MAKING:
+            keys += [*run.calls, *map(key_of, run.known.waiting)]
+        if key in {MAKING, AT}:
+            run.rests_until_ms = self.now_ms + REST_MS
+        run.poison |= dict.fromkeys(keys, (code, f"{_title(run, key)} {why}"))
+
+    # --- towards the log
+
+    def _refuse(self, run: _Run) -> bool:
+        """Proposes what becomes of calls that no host is to see; whether there were any."""
+        known, poison, run.poison = run.known, run.poison, {}
+        steps: list[tuple[int, Key, Any]] = []
+        trouble = known.trouble
+        for key, why in poison.items():
+            if key in {MAKING, AT} or (key[:2] == LEFT and key[2] in known.missed):
+                steps.append((Step.UNCALLED, key, None))
+                trouble = why[1]
+            elif key in run.calls or known.waiting.find(*key) is not None:
+                steps.append((Step.REFUSED, key, why))
+                run.poison[key] = why  # until it is answered: this entry may not count
+        if steps:
+            self._log(run, Done(0, steps, b"", (), self.now_ms, known.due_ms, False, False, trouble))
+        return bool(steps)
+
+    def _log(self, run: _Run, done: Done) -> None:
+        keys = dict.fromkeys([key for _, key, _ in done.steps if key in run.calls])
+        calls = tuple([run.calls[key].body for key in keys])
+        starts = range(0, len(done.change) or 1, PART_BYTES)
+        entries: dict[tuple[int, ...], bytes] = {}
+        after = name = run.state
+        number, rest = run.known.number, (done.now_ms, done.due_ms, done.listens, done.trouble)
+        for part, start in enumerate(starts):
+            name, is_whole = (*self._ballot, next(self._numbers)), start == starts[-1]
+            ending = (calls, tuple(done.steps)) if is_whole else ((), ())
+            change = done.change[start : start + PART_BYTES]
+            entries[name] = codec.encode(Ran(number, after, name, ending[0], ending[1], change, part, is_whole, *rest))
+            after = name
+        if len(entries[after]) > COMMAND_BYTES_MAX:
+            self._stop(run)
+            self._blame(run, MAKING, "limit", f"makes an entry of more than {COMMAND_BYTES_MAX} bytes")
+            return
+        run.state = after
+        for name, body in entries.items():
+            run.flying[name] = []
+            self._propose(body)
+
+    def _landed(self, run: _Run, ran: Ran, counts: bool) -> None:
+        seen = run.flying.pop(ran.name, None)
+        if seen is not None:
+            for step, key, _ in ran.steps:
+                run.calls.pop(key, None)
+                if counts and step == Step.REFUSED:
+                    run.poison.pop(key, None)
+                elif step == Step.WAITS and run.known.waiting.find(*key) is None:  # its withdrawal was first
+                    self._say(run, Word.GONE, key)
+        if counts and seen is not None:
+            self._show(run, seen)
+        elif counts or seen is not None:
+            self._stop(run)
+
+    def _show(self, run: _Run, seen: list[tuple[Key, Any]]) -> None:
+        """The state in which reads have seen this is chosen."""
+        for key, answer in seen:
+            if (one := run.calls.pop(key, None)) is not None:
+                self._answer(one.reading, answer)
+                if run.known.waiting.find(*key) is not None:  # a copy has come through the log meanwhile
+                    self._say(run, *_asked(key, one._replace(reading=None)))
+
+
+def _asked(key: Key, one: _Call) -> tuple[Any, ...]:
+    return Word.CALL, key, *(*one.call.arguments, True)[:3], one.reading is not None
+
+
+def _title(run: _Run, key: Key) -> str:
+    """What runs under that key, for people."""
+    cls, waiter = str(run.known.arguments[0]).rpartition(".")[2], run.known.waiting.find(*key)
+    if key in run.calls or waiter is not None:
+        return f"{cls}.{(run.calls[key].call.arguments if waiter is None else waiter.payload)[0]}()"
+    return f"{cls}()" if key == MAKING else f"a method of {cls} with @{'at' if key == AT else 'left'}"

@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a leader owes the clients of the whole group: their leases, and answers that only a true leader may give.
+
+A leader serves from the moment that its own LEADS entry is applied here. Whoever the last leader may have acknowledged
+until then has a full term, and who was silent before keeps the deadline that it had (last_heard.py). Deadlines are not
+replicated: what a lease's end means is decided by apply, from the `Expire` entry that this file proposes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.messages import Call
+from replicas.machine import log_commands
+from replicas.machine.core import Effects, Machine
+from replicas.paxos.types import Ballot
+from replicas.replica.grace_period import LOOK_MS, GracePeriod
+from replicas.replica.last_heard import LastHeard
+from replicas.replica.leases import LATE_MS, Leases
+
+__all__ = ["ENDED_AT_ONCE", "LeaderDuties", "PendingKeepalive", "Reading"]
+
+ENDED_AT_ONCE: Final = 200
+"""The most leases that one look ends. When a new leader has given everybody a full term, or a site has lost its power,
+a hundred thousand may run out in one moment: proposed together, they kept everybody else waiting for seconds.
+"""
+
+HEARD_AT_ONCE: Final = 1000
+"""The most sessions that one entry says to be heard of."""
+
+
+class PendingKeepalive(NamedTuple):
+    """A keepalive that is acknowledged once a heartbeat round that began after it has confirmed the leader."""
+
+    source: int | None
+    """The follower that the client is connected to; None: this replica."""
+    session: int
+    beat: int
+    heard_ms: int
+
+
+class Reading(NamedTuple):
+    """A read that needs no entry. It is answered after such a round, from a state that has reached `slot`."""
+
+    connection: int
+    call: Call
+    body: bytes
+    slot: int
+    """The last slot proposed before it came: a thread sees what it did itself, an undo that it left behind included."""
+
+
+class LeaderDuties:
+    """One leader's time of serving under one ballot.
+
+    Args:
+        machine: the state in which this replica's LEADS was just applied; a leader never exchanges it.
+        ballot: the one in force.
+        namespace_term_ms: how long after its last session a namespace's automatic objects are put back.
+        now_ms: when it begins.
+        silence: what this replica knows of the time before.
+
+    """
+
+    def __init__(
+        self, machine: Machine, ballot: Ballot, namespace_term_ms: int, now_ms: int, silence: LastHeard
+    ) -> None:
+        assert machine.ballot_in_force == ballot
+        self._machine = machine
+        self._ballot = ballot
+        self._namespace_term_ms = namespace_term_ms
+        self._sessions: Leases[int] = Leases()
+        self._namespaces: Leases[str] = Leases()
+        # Sessions that an Expire was proposed for. From then on nothing of them is acknowledged: a client whose
+        # keepalive came after it must not believe in a lease that the log is about to end.
+        self._doomed: set[int] = set()
+        self.sparing = GracePeriod(machine)
+        self._waiting: list[Reading] = []
+        self._last_heard = silence
+        self._unlogged: dict[int, PendingKeepalive] = {}
+        """By session, the last keepalive that is acknowledged once the log says that the session is heard of."""
+        self._to_log: list[int] = []
+        self._is_told = not machine.sessions
+        for session in machine.sessions:
+            self._renew(session, silence.since_ms(session, now_ms))
+        for namespace in machine.idle_namespaces:
+            self._namespaces.renew(namespace, now_ms, namespace_term_ms)
+
+    # --- leases
+
+    def applied(self, effects: Effects, now_ms: int) -> list[PendingKeepalive]:
+        """An entry was applied: sessions may have come, come back, or ended. Returns keepalives to acknowledge."""
+        for session, _ in effects.opened:
+            self._came_back(session, now_ms)
+        for session in effects.resumed:
+            self._came_back(session, now_ms)
+        for session in effects.ended:
+            self._doomed.discard(session)
+            self._sessions.drop(session)
+            self.sparing.spared.pop(session, None)
+        for namespace in effects.idle:
+            self._namespaces.renew(namespace, now_ms, self._namespace_term_ms)
+        logged = [self._unlogged.pop(session, None) for session in effects.heard or ()]
+        return [keepalive for keepalive in logged if keepalive is not None and self.serves(keepalive.session)]
+
+    def jeopardy_ms(self, session: int, now_ms: int) -> int | None:
+        """How much is left of its lease, where nothing was heard of it for half of it; else None."""
+        left_ms, known = self._sessions.left_ms(session, now_ms), self._machine.sessions.get(session)
+        return left_ms if left_ms is not None and known is not None and left_ms < known.ttl_ms // 2 else None
+
+    def serves(self, session: int) -> bool:
+        """Whether a keepalive of this session may still be acknowledged."""
+        return session in self._machine.sessions and session not in self._doomed
+
+    def heard(self, keepalive: PendingKeepalive) -> bool:
+        """A confirmed keepalive: the lease runs from when it was heard. False: it is not to be acknowledged, or not
+        before the log says that this leader has heard of the session.
+        """
+        session = keepalive.session
+        if not self.serves(session):
+            return False
+        self._renew(session, keepalive.heard_ms)
+        if session in self._last_heard.heard:
+            return True
+        if session not in self._unlogged:
+            self._to_log.append(session)
+        self._unlogged[session] = keepalive
+        return False
+
+    @property
+    def due(self) -> bool:
+        """Whether there is any news, or a read that may be answered."""
+        return bool(self._waiting or self._to_log or not self._is_told)
+
+    def news(self) -> list[bytes]:
+        """What is to be proposed so that keepalives can be acknowledged. The first one comes in any case: without it,
+        the next leader would have to believe that all were.
+        """
+        if self._is_told and not self._to_log:
+            return []
+        sessions, self._to_log, self._is_told = self._to_log, [], True
+        starts = range(0, max(len(sessions), 1), HEARD_AT_ONCE)
+        parts = [tuple(sessions[start : start + HEARD_AT_ONCE]) for start in starts]
+        return [log_commands.codec.encode(log_commands.Hears(part, *self._ballot)) for part in parts]
+
+    def expired(self, now_ms: int, late_ms: int, is_here: Callable[[int], bool] = lambda _: False) -> list[bytes]:
+        """What is to be proposed since leases have run out; `late_ms` is by how much this look comes too late, and
+        `is_here` says whether a session's client is connected to this replica.
+
+        A leader that was paused was not listening: the pause is added to every deadline, and nobody is expired before
+        the sockets are drained, for the keepalive that is waited for may lie in them.
+        """
+        if late_ms > LATE_MS:
+            self._sessions.slept(late_ms)
+            self._namespaces.slept(late_ms)
+            return []
+        proposals: list[bytes] = []
+        for session in self._sessions.due(now_ms, ENDED_AT_ONCE):
+            known = self._machine.sessions.get(session)
+            if known is not None and self.sparing.spares(known, now_ms, is_here=is_here(session)):
+                self._sessions.renew(session, now_ms, LOOK_MS)
+            elif known is not None:
+                proposals.append(self._doom(session))
+        for namespace in self._namespaces.due(now_ms, ENDED_AT_ONCE):
+            epoch = self._machine.idle_namespaces.get(namespace)
+            if epoch is not None:
+                proposals.append(log_commands.codec.encode(log_commands.Reset(namespace, epoch, *self._ballot)))
+        return proposals
+
+    def ahead_of(self, bodies: Iterable[bytes]) -> list[bytes]:
+        """What is to be proposed before these commands: the ends of the spared sessions that are in their way."""
+        ends: list[bytes] = []
+        for body in bodies:
+            with suppress(ProtocolError):  # apply makes nothing of it either
+                ends += map(self._doom, self.sparing.in_the_way_of(log_commands.codec.decode(body)))
+        return ends
+
+    @property
+    def is_ending_sessions(self) -> bool:
+        """Whether an `Expire` is on its way."""
+        return bool(self._doomed)
+
+    def _doom(self, session: int) -> bytes:
+        self._doomed.add(session)
+        self._sessions.drop(session)
+        self.sparing.spared.pop(session, None)
+        return log_commands.codec.encode(
+            log_commands.Expire(session, self._machine.sessions[session].epoch, *self._ballot)
+        )
+
+    def endangered(self, sessions: Iterable[int], now_ms: int) -> int:
+        """How many of these were not heard of for half a lease: their clients take them for endangered, too."""
+        return sum(self.jeopardy_ms(session, now_ms) is not None for session in sessions)
+
+    def _came_back(self, session: int, now_ms: int) -> None:
+        # Its epoch was raised, so an Expire that is on its way will be ignored.
+        self._doomed.discard(session)
+        self._renew(session, now_ms)
+
+    def _renew(self, session: int, heard_ms: int) -> None:
+        self.sparing.spared.pop(session, None)
+        known = self._machine.sessions.get(session)
+        if known is not None:
+            self._sessions.renew(session, heard_ms, known.ttl_ms)
+
+    # --- reads
+
+    def confirmed(self, reading: Reading) -> None:
+        """Leadership was still ours after the read had come."""
+        self._waiting.append(reading)
+
+    def answerable(self) -> list[Reading]:
+        """Confirmed reads whose slot is applied, each once."""
+        if not self._waiting:
+            return []
+        applied = self._machine.applied
+        ready = [reading for reading in self._waiting if reading.slot <= applied]
+        self._waiting = [reading for reading in self._waiting if reading.slot > applied]
+        return ready
+
+    def abandoned(self) -> list[Reading]:
+        """The leadership is over: the confirmed reads that were not answered."""
+        waiting, self._waiting = self._waiting, []
+        return waiting

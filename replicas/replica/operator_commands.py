@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What operators have done to objects and sessions. It goes through the log, and is answered when it is applied.
+
+A lock is taken from its holder as he would give it back: by the very same call, said for him, with the fence of the
+hold that is meant. So replicas of all versions agree on it, whoever is next in line has the lock with a new fence, and
+the former holder's next word about it is refused. Behind it goes an entry that says who wanted that. A kept lock is
+not taken, as its keeper would go on handing it to his threads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.limits import LABEL_BYTES_MAX
+from dthreading.wire.messages import Answer, Call, Close, Query
+from replicas.machine import log_commands
+from replicas.machine.core import Effects, Machine
+from replicas.objects.base import Release, Replicated
+
+__all__ = ["QUESTIONS", "OperatorCommands", "told"]
+
+QUESTIONS: Final = frozenset({"delete", "release", "end"})
+
+CALL_SLOT: Final = 2**32
+"""Where replicas speak for a session: no client has as many calls on their way."""
+
+
+class OperatorCommands:
+    """Who waits to hear whether it was done. All who ask for the same wait for one command."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[Any, list[tuple[int, int]]] = {}
+
+    def ask(self, connection: int, query: Query, machine: Machine) -> list[bytes]:
+        """The commands that do it, to be put into the log in this order.
+
+        Raises:
+            ProtocolError: nobody of ours asks like this.
+
+        """
+        match query.question, query.arguments:
+            case "delete", (str(namespace), str(name)):
+                self._wait((namespace, name), connection, query)
+                return [log_commands.codec.encode(log_commands.Delete(namespace, name))]
+            case "delete", (str(namespace), str(name), str(by)) if _fits(1, namespace, name, by):
+                bodies = self.ask(connection, query._replace(arguments=(namespace, name)), machine)
+                return [*bodies, log_commands.codec.encode(log_commands.Forced(0, namespace, name, 0, by))]
+            case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
+                known = machine.registry.find(namespace, name)
+                releases = [] if known is None else known.releases(fence)
+                calls = () if known is None or known.kept else _calls(known, releases, machine)
+                *others, forced = [
+                    log_commands.Forced(one.session, namespace, name, one.fence, by) for one in releases
+                ] or [log_commands.Forced(0, namespace, name, fence, by)]
+                bodies = [log_commands.codec.encode(command) for command in (*calls, *others)]
+            case "end", (int(session), str(by)) if _fits(session, by):
+                forced = log_commands.Forced(session, "", "", 0, by)
+                bodies = [log_commands.codec.encode(Close(session))]
+            case _:
+                raise ProtocolError(f"{query.question} does not take these arguments")
+        self._wait(forced, connection, query)
+        return [*bodies, log_commands.codec.encode(forced)]
+
+    def _wait(self, key: Any, connection: int, query: Query) -> None:
+        self._waiting.setdefault(key, []).append((connection, query.number))
+
+    def applied(self, effects: Effects, machine: Machine) -> list[tuple[int, Answer]]:
+        """A command was applied: the answers that are due, each with its connection."""
+        done: list[tuple[Any, bool]] = [((namespace, name), existed) for namespace, name, existed in effects.deleted]
+        if effects.forced is not None:
+            done.append((effects.forced, _is_done(effects.forced, machine)))
+        return [
+            (connection, Answer(number, is_so))
+            for key, is_so in done
+            for connection, number in self._waiting.pop(key, [])
+        ]
+
+    def gone(self, connection: int) -> None:
+        """Nobody waits there any more."""
+        for key, waiting in list(self._waiting.items()):
+            self._waiting[key] = left = [one for one in waiting if one[0] != connection]
+            if not left:
+                del self._waiting[key]
+
+
+def _fits(number: int, *texts: str) -> bool:
+    """Whether somebody honest may have said this: it goes into the log, which every replica keeps."""
+    return 0 < number < 2**63 and all(len(text) <= LABEL_BYTES_MAX for text in texts)
+
+
+def _is_done(forced: log_commands.Forced, machine: Machine) -> bool:
+    """Whether it is so, in the state behind the entry."""
+    if not forced.fence:
+        return forced.session not in machine.sessions
+    known = machine.registry.find(forced.namespace, forced.name)
+    return known is None or not known.releases(forced.fence)
+
+
+def told(forced: log_commands.Forced, machine: Machine) -> str:
+    """What each replica's log says of it."""
+    if forced.fence:
+        what = f"the lock {forced.name!r} of {forced.namespace!r} was taken from session {forced.session}"
+        what += f" (fence {forced.fence})"
+    elif forced.session:
+        what = f"session {forced.session} was ended"
+    else:
+        what = f"the object {forced.name!r} of {forced.namespace!r} was deleted"
+    by = forced.by if forced.by.isprintable() else ascii(forced.by)
+    return f"{what} by force{'' if _is_done(forced, machine) else ', in vain'}: {by}"
+
+
+def _calls(known: Replicated, releases: list[Release], machine: Machine) -> Iterator[Call]:
+    """Said for the holders: for those of them that still have a handle of it."""
+    numbers: dict[int, int] = {}
+    for holder, fence, operation, arguments in releases:
+        session = machine.sessions[holder]
+        call_slot = session.call_slots.get(CALL_SLOT)
+        number = numbers[holder] = max(fence, numbers.get(holder, 0 if call_slot is None else call_slot.number) + 1)
+        handle = next((handle for handle, meaning in session.handles.items() if meaning is known), None)
+        if handle is not None:
+            yield Call(holder, CALL_SLOT, number, handle, operation, arguments, False)

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When each of many things wants to be looked at next."""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+
+__all__ = ["Timers"]
+
+
+class Timers:
+    """By their numbers, when objects want to be woken."""
+
+    def __init__(self) -> None:
+        self._due: dict[int, int] = {}
+        # Invariant: each item of _due stands in the heap, as (time, number). What else does is out of date.
+        self._heap: list[tuple[int, int]] = []
+
+    def set(self, number: int, due_ms: int | None) -> None:
+        """That object wants to be woken then, and at no other time."""
+        if due_ms is None:
+            self._due.pop(number, None)
+        elif self._due.get(number) != due_ms:
+            self._due[number] = due_ms
+            heappush(self._heap, (due_ms, number))
+        if len(self._heap) > 2 * len(self._due) + 64:
+            self._heap = [(due, number) for number, due in self._due.items()]
+            heapify(self._heap)
+
+    @property
+    def next_ms(self) -> int | None:
+        """When the next one is due."""
+        while self._heap and self._due.get(self._heap[0][1]) != self._heap[0][0]:
+            heappop(self._heap)
+        return self._heap[0][0] if self._heap else None
+
+    def take(self, now_ms: int) -> list[int]:
+        """Those that are due, in the order of their times; they are not woken again unless they ask for it."""
+        taken: list[int] = []
+        while (due := self.next_ms) is not None and due <= now_ms:
+            _, number = heappop(self._heap)
+            del self._due[number]
+            taken.append(number)
+        return taken
