@@ -274,9 +274,9 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
         keeping(f"""
         import itertools
         from dthreading.connection import keep_protocol
-        from dthreading.primitives import holds, local, locks, ownable
+        from dthreading.primitives import holds, kept_locks, locks, ownable
         from tests.tracing import interrupted_at
-        holds.USES = local.USES = local.USES_MAX = 2
+        holds.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
         def use():
             with lock:
@@ -286,7 +286,8 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
         for step in itertools.count(1):
             hold_kept(lock)
             lock.release()
-            place = interrupted_at(step, use, [module.__file__ for module in (keeping, holds, local, locks, ownable)])
+            modules = (keep_protocol, holds, kept_locks, locks, ownable)
+            place = interrupted_at(step, use, [module.__file__ for module in modules])
             assert not lock.locked(), place
             if not place:
                 break
