@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the service thread has to say, said by another thread.
+"""Writes the service thread's log lines from another thread.
 
 Handlers of the logger are the user's code. One may put records into a queue of ours, and its own lock may be held by a
 thread that waits for the group just then: whoever brings all answers must never wait for either.

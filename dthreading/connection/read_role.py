@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The right to read from a connection, which one thread has at a time. Who gets it when is decided in `reader`."""
+"""The token that lets one thread at a time read from a connection. Who gets it when is decided in `reader`."""
 
 from __future__ import annotations
 

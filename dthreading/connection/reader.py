@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who reads from a connection: the only place of the *read role*, which one thread has at a time.
+"""Decides which thread reads from a connection: a lone caller, or the service thread.
 
 The service thread has it first, and always when nobody calls. When calls come one at a time it leaves the role to the
 callers, and lingers: a caller that has sent its call takes the role, sleeps in poll, reads its own answer, and leaves.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Words that nobody answers (Detach, Acknowledge): how long to keep them, and which answers are to be acknowledged.
+"""Messages that get no reply (Detach, Acknowledge): how long to keep them, and which replies to acknowledge.
 
 Such a word has arrived when a keepalive that was sent after it, on the same connection, is acknowledged. Arrived is not
 chosen: a replica that dies just then may take the word with it. That costs nobody what was promised: an attachment then

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A host as a process: frames on a socket, what it runs on a board that its replica reads, and lines for the log."""
+"""The main loop of a host process: frames on a socket, the running call in shared memory, and log lines."""
 
 from __future__ import annotations
 

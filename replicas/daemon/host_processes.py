@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The processes in which users' methods run (`replicas/classes`), as their replica sees them: started, spoken to,
-watched and ended.
-"""
+"""Starts the processes that run users' methods (`replicas/classes`), and kills one whose method takes too long."""
 
 from __future__ import annotations
 

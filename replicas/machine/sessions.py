@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sessions and their call slots as replicated values: who is there, which call each call slot has seen last, and its
-one answer.
+"""Sessions and their call slots in the replicated state: each slot's last call and reply, so that a call happens once.
 
 At most once, from these fields alone: (session, call slot, number) names a call for ever and a call slot's numbers
 grow. So a number above the call slot's last is new, the last itself is a copy (answered again, or told that it is

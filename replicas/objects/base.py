@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The door: what a replicated object is, and how a call from the wire reaches it. Every primitive comes through here.
+"""The base class of replicated objects, and how a call from the wire is dispatched to one. Every primitive comes
+through here.
 
 A replicated object is an ordinary Python class:
 

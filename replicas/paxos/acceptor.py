@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The acceptor's memory: promise, log and doubt, and what of it is on disk. The only writer of records.
+"""The acceptor's state: promised ballot, accepted entries, slots that the disk may have lost, and what is synced. The
+only writer of records.
 
 It knows no messages and no time. Batches are numbered; a batch is sealed when the shell takes it, and counted when the
 shell says that it is synced. Slots below `durable` + 1 have no write under way.

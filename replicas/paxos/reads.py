@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who waits for the word that this replica still leads. A round answers exactly those who asked before it began."""
+"""Confirms leadership with a quorum before reads and keepalives are answered. A round answers exactly those who asked
+before it began.
+"""
 
 from __future__ import annotations
 

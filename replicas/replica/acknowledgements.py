@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which answers the clients of this replica have said to have: held for a moment here, and no entry of the log each.
+"""Clients' confirmations that a reply has arrived: batched here, so that each needs no log entry.
 
 Such a word follows every item that a client takes out of a queue, and nearly always the client's next call is there
 before the moment is over and says the same, by using the call slot again. What is left goes into the log session by

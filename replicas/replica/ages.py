@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""For how long things are as they are, for people: by this replica's own clock, as the state has none.
+"""How long each hold and wait has lasted, for display: by this replica's clock, as the state has none.
 
 Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
 only grow; so it is enough to look once a second how far they have come. What was granted between two looks is as old as

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process that has executed another program: the sessions of the one before are over, on whatever machine it runs.
+"""Ends the sessions that a process had before it called exec(), on whatever machine it runs.
 
 The nonces say that two sessions are of one process and of two programs, but not which of these came first: the `Open`
 of the first may be late. The connections do, where both came to this replica, since a client says nothing before its

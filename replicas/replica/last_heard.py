@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Since when nobody can have acknowledged a session's keepalives, by this replica's own clock. Every replica knows it.
+"""The latest time at which each session's lease can have been renewed, by this replica's clock. Every replica knows it.
 
 A leader has a session in the log (`Hears`, or the `Open` or `Resume` that came in its reign) before it acknowledges the
 first keepalive of it. So whoever applies the LEADS of the next one knows whom the last leader may have acknowledged

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One client cannot starve the others: what a session and a namespace may take, judged before the log hears of it.
+"""Refuses a session or namespace more objects, waiters, bytes or calls a second, before the log hears of it.
 
 Each replica judges the clients that are connected to it, by the state as it is applied there. So a limit is where
 refusals begin; what is on its way at that moment still comes in. What gives back is never refused, nor is a copy of

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a leader changes the members: who is near enough to vote, which change comes next, and what would lose the group.
+"""A leader's changes of members: promotes caught-up learners, and refuses what would lose the quorum.
 
 A newcomer's request is in the log, so any leader goes on with it; nothing of it depends on who has asked, or on whether
 he is still there. One change at a time, each a single configuration entry, and none that the members who are there

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How much of a group one session and one namespace may take: the numbers, with their reasons. quotas.py judges."""
+"""The quotas of a session and a namespace, with their reasons. quotas.py judges."""
 
 from __future__ import annotations
 

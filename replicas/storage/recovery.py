@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a log says when it is read from its beginning. It changes nothing on the disk; repair.py does.
+"""Reads the log at the start, and finds a torn tail or damage. It changes nothing on the disk; repair.py does.
 
 Reading follows the batches by number and chain, from segment to segment, to the first that cannot be read; what that
 one was is judged in batches.py. A segment may end early: the log goes on wherever a later one opens with the batch that

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tables in PostgreSQL, and all that is said to them. `Tables` blocks, so it is used beside the daemon's loop."""
+"""The PostgreSQL schema and all SQL statements. `Tables` blocks, so it is used beside the daemon's loop."""
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What follows when the secret changes, or a grant ends: who came with what is worth nothing any more has to go.
+"""Closes connections whose secret was replaced, or whose grant is revoked or expired.
 
 One connection after the other, since each client comes back at once, with what its own file holds by then, and no call
 fails. With the links between replicas it is the same.
