@@ -9,8 +9,7 @@ import threading
 import pytest
 from client_fake import Fake
 
-import dthreading.connection.pipelining
-from dthreading.connection import pipelining
+import dthreading.connection.client
 from dthreading.connection.client import Client
 from dthreading.errors import GroupUnreachable
 from dthreading.session import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
@@ -49,7 +48,7 @@ def mix_call_slots(client: Client, fake: Fake) -> None:
 def test_many_are_on_their_way_at_one_time_and_come_in_order(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pipelining, "TOGETHER_MAX", 4)
+    monkeypatch.setattr(dthreading.connection.client, "TOGETHER_MAX", 4)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 10)
@@ -74,7 +73,7 @@ def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: 
 
 
 def test_keepalives_do_not_wait_behind_a_megabyte(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pipelining, "BYTES_MAX", 100)
+    monkeypatch.setattr(dthreading.connection.client, "BYTES_MAX", 100)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 50)
@@ -120,6 +119,6 @@ def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Clie
             place = struck_at(
                 step,
                 lambda: client.call_each(target(), "echo", [(1,), (2,)], PUT_NOWAIT),
-                {dthreading.connection.pipelining.__file__},
+                {dthreading.connection.client.__file__},
             )
     assert step > 20
