@@ -79,7 +79,6 @@ BURST_MAX: Final = 3
 """So many of a burst are written by their caller. The service thread writes the others, many in one piece; it does so
 also when the loop is blocked in the next line."""
 
-_OK: Final = int(Status.OK)
 _finalizing = sys.is_finalizing
 _get_ident = _thread.get_ident
 _allocate_lock = _thread.allocate_lock
@@ -88,11 +87,13 @@ _allocate_lock = _thread.allocate_lock
 class Client:
     """One process's connection to one group. `runtime.client()` gives it; nothing is opened before the first call."""
 
+    _burst = 0
+    _burst_until = 0.0
+
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         self.settings = settings
         self.closed = False
         """Whether `close` was called: this client is of no more use."""
-        self._burst, self._burst_until = 0, 0.0
         self._clock = _clock_for(settings)
         self._service = Service(settings, _label(), self._clock, threaded=threaded)
         self._inner: Client | None = None
