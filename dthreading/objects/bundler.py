@@ -38,7 +38,7 @@ from dthreading.objects.source import (
 from dthreading.objects.stripped_source import SHARED, annotated, bare, is_own
 from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
 from dthreading.primitives.proxy import Proxy
-from dthreading.wire.classes import decorators
+from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
 from dthreading.wire.classes.program import READY, Origin, Part, Program
 from dthreading.wire.classes.syntax_trees import Refusal, plain
@@ -239,7 +239,7 @@ class _Packer:
     def _by_value(self, value: Any, use: _Use, where: _Where) -> None:
         name = use.name
         if isinstance(value, ModuleType):
-            known = _OBJECTS if value is decorators else value.__name__
+            known = _OBJECTS if value is marks else value.__name__
             self._imports(known)
             self._add(where, name, value, ast.Import([ast.alias(known, name)]))
         elif is_typeddict(value):
@@ -483,7 +483,7 @@ def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
     if not callable(value) or not isinstance(name, str):
         return None
     home = getattr(value, "__module__", None) or ""
-    if home == decorators.__name__:
+    if home == marks.__name__:
         return _OBJECTS, name
     if home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names) or home == READY:
         return None

@@ -23,7 +23,7 @@ from dthreading.primitives.naming import name_given
 from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import CALL, CALL_GUARDED, READ, Target
 from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.decorators import is_public, signature_of
+from dthreading.wire.classes.marks import is_public, signature_of
 from dthreading.wire.module_names import find_module
 
 if TYPE_CHECKING:

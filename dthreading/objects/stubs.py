@@ -10,7 +10,7 @@ from collections.abc import Callable
 from inspect import Parameter
 from typing import Any, Final
 
-from dthreading.wire.classes.decorators import parameters_of
+from dthreading.wire.classes.marks import parameters_of
 
 __all__ = ["stub"]
 

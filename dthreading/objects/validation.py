@@ -17,7 +17,7 @@ from typing import Any, Final
 from dthreading.objects.source import closed_over, is_changed
 from dthreading.objects.stripped_source import is_own
 from dthreading.wire.classes.data import made_of
-from dthreading.wire.classes.decorators import is_public, parameters_of, signature_of
+from dthreading.wire.classes.marks import is_public, parameters_of, signature_of
 from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["MUTABLE", "check_attributes", "check_methods", "check_stores"]

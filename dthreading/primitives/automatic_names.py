@@ -19,7 +19,7 @@ from dthreading.primitives.bytecode import (
     operation_after,
     store_after,
 )
-from dthreading.primitives.naming_warnings import Complaint
+from dthreading.primitives.complaints import Complaint
 from dthreading.wire.module_names import module_name
 
 if TYPE_CHECKING:

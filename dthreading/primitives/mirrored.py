@@ -10,8 +10,8 @@ from dthreading.primitives import (  # noqa: F401 - private objects' classes
     local_read_write_lock,
     local_signals,
 )
+from dthreading.primitives.complaints import PrivateNameWarning
 from dthreading.primitives.lifetimes import delete
-from dthreading.primitives.naming_warnings import PrivateNameWarning
 
 __all__ = ["PrivateNameWarning", "delete"]
 

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
 from dthreading.kinds import KINDS, Family, kinds_of
-from dthreading.primitives.naming_warnings import Complaint, PrivateNameWarning, told
+from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -258,7 +258,7 @@ def mint(hint: str, unique: str = "") -> str:
 
 _CONSTRUCTING: Final = frozenset(
     f"dthreading.{module}"
-    for module in ("primitives.misplaced", "primitives.ownable", *(kind.module for kind in KINDS.values()))
+    for module in ("primitives.positional_name", "primitives.ownable", *(kind.module for kind in KINDS.values()))
 )
 """The modules whose functions stand between a constructor and its caller."""
 

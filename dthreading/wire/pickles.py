@@ -6,7 +6,7 @@
 - A bare `object()` is sent by its dotted name in a module, since a copy is equal to nothing, and a loop that compares
   with it never ends.
 - A member of an Enum is sent by its value, and a copy of that may be equal to nothing, too: then it is sent by name.
-- An exception would come out without its cause, or not at all (see `exception_pickles`).
+- An exception would come out without its cause, or not at all (see `raised`).
 
 Nothing here ever imports the program that a sender runs: that would run it.
 """
@@ -25,11 +25,11 @@ from typing import Any, Final
 import msgpack
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.exception_pickles import may_refuse, reduced
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.main_module import Started, find_started, is_started
 from dthreading.wire.module_names import find_module, module_name
 from dthreading.wire.project_root import is_installed
+from dthreading.wire.raised import may_refuse, reduced
 
 __all__ = ["dump", "global_named", "load"]
 

@@ -24,7 +24,7 @@ from dthreading.wire.classes import syntax_trees
 from dthreading.wire.classes.data import Data, is_record
 from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.program import READY, Program
-from replicas.classes.patched_modules import Clock, Count, Cycle, constant_copy, stable_hash, stand_ins
+from replicas.classes.library import Clock, Count, Cycle, constant_copy, stable_hash, stand_ins
 
 __all__ = ["Loaded"]
 

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replicas.classes import legacy_objects
-from replicas.classes.checkpoints import Image, Refusal
 from replicas.classes.class_loader import Loaded
 from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Word, pack
+from replicas.classes.images import Image, Refusal
 from replicas.classes.instance import Corrupted, Instance
-from replicas.classes.patched_modules import Clock
+from replicas.classes.library import Clock
 
 __all__ = ["Host"]
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from replicas.classes.host import Host
 from replicas.classes.host_messages import BOARD, MAKING, Key, frame, frames
-from replicas.classes.patched_modules import Clock
+from replicas.classes.library import Clock
 
 __all__ = ["main"]
 

@@ -11,11 +11,11 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.data import WRITERS
-from replicas.classes.checkpoints import Image
 from replicas.classes.class_loader import Loaded
 from replicas.classes.host_messages import Key, Step, Stored, Word
+from replicas.classes.images import Image
 from replicas.classes.instance import Instance
-from replicas.classes.patched_modules import Clock
+from replicas.classes.library import Clock
 
 __all__ = ["Past", "replay", "restored"]
 

@@ -9,8 +9,8 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any
 
-from dthreading.wire.classes.decorators import is_public, parameters_of
-from replicas.classes.checkpoints import Refusal
+from dthreading.wire.classes.marks import is_public, parameters_of
+from replicas.classes.images import Refusal
 
 __all__ = ["Method", "Methods"]
 

@@ -12,9 +12,9 @@ from typing import Any
 
 from dthreading.objects.bundler import pack
 from dthreading.testing.local.class_host import Hosting
-from dthreading.wire.classes import decorators
+from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.decorators import parameters_of
+from dthreading.wire.classes.marks import parameters_of
 from replicas.classes.methods import Method
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
@@ -136,7 +136,7 @@ class Plain:
         self.me = cls(*arguments, **named)
 
     def call(self, name: str, *arguments: Any, caller: str = "") -> Any:
-        decorators.present.caller = caller
+        marks.present.caller = caller
         value = getattr(type(self.me), name)
         result = value.fget(self.me) if isinstance(value, property) else getattr(self.me, name)(*arguments)
         return list(result) if hasattr(result, "__next__") else True if result is self.me else result

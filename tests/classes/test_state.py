@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded
-from replicas.classes import checkpoints
+from replicas.classes import images
 from replicas.replica import executor
 from tests.classes.bench import Plain, Replica, module_of
 
@@ -127,7 +127,7 @@ def test_hunks_make_the_new_image_of_the_old(edits: list[tuple[int, int, bytes]]
     for at, cut, put in edits:
         new = new[:at] + put + new[at + cut :]
     made, at = b"", 0
-    for start, end, put in checkpoints.difference(old, new):
+    for start, end, put in images.difference(old, new):
         assert at <= start <= end
         made, at = made + old[at:start] + put, end
     assert made + old[at:] == new

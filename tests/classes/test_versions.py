@@ -102,8 +102,8 @@ def test_a_class_with_types_in_brackets_is_the_same_without(tmp_path: Path) -> N
 PLAY = """
 import sys
 from pathlib import Path
-from replicas.classes.checkpoints import Image
-from replicas.classes.patched_modules import Clock
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
 from replicas.classes.class_loader import Loaded
 
 program, kept = map(Path, sys.argv[1:])

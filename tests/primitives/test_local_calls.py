@@ -14,7 +14,7 @@ import dthreading.queue
 from dthreading.primitives import local
 from tests.tracing import calling_at
 
-HOMES = {str(path) for path in Path(local.__file__).parent.glob("home*.py")}
+LOCAL_FILES = {str(path) for path in Path(local.__file__).parent.glob("local*.py")}
 
 
 def having(thing, method, *arguments):
@@ -88,7 +88,7 @@ def test_it_may_move_at_any_line_of_a_call(make, call, late_group, background):
             while threads[0].is_alive() and not waits_for_us(threads[0]):
                 time.sleep(0)
 
-        with calling_at(step, move, HOMES):
+        with calling_at(step, move, LOCAL_FILES):
             value = use(thing, call)
         for thread in threads:
             thread.result()

@@ -17,7 +17,7 @@ from tests.tracing import struck_at
 
 MOVING = {
     str(Path(local.__file__).with_name(f"{name}.py"))
-    for name in ("home", "home_locks", "home_rooms", "home_company", "home_conditions")
+    for name in ("local", "local_locks", "local_monitor", "local_lock_group", "local_conditions")
 }
 WAIT_S = 60
 OVER = {

@@ -17,7 +17,7 @@ from tests.tracing import struck_at
 
 MOVING = {
     str(Path(local.__file__).with_name(f"{name}.py"))
-    for name in ("home", "home_rooms", "home_signals", "home_queues", "home_simple")
+    for name in ("local", "local_monitor", "local_signals", "local_queues", "local_simple_queue")
 }
 MAKES = {
     "Event": dthreading.Event,

@@ -20,8 +20,8 @@ from dthreading.primitives import forking, local, local_monitor
 from tests.primitives.conftest import WAIT_S
 from tests.tracing import calling_at
 
-HOMES = {str(path) for path in Path(local.__file__).parent.glob("home*.py")}
-LINES = HOMES | {threading.__file__, queue.__file__}
+LOCAL_FILES = {str(path) for path in Path(local.__file__).parent.glob("local*.py")}
+LINES = LOCAL_FILES | {threading.__file__, queue.__file__}
 TURN_S = 0.005
 """How long a thread stands still for another that may be waiting for it. Nothing is judged by that."""
 
@@ -200,7 +200,7 @@ def test_threads_may_use_it_while_its_move_stands_at_any_line(scene, late_group,
             threads.append(background(second))
             threads[-1].join(TURN_S / 3)
 
-        with calling_at(step, use, HOMES):
+        with calling_at(step, use, LOCAL_FILES):
             copy.copy(thing)
         is_over = len(threads) == 1
         if is_over:
@@ -233,7 +233,7 @@ def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, backgr
                 lock.acquire()
                 inside.set()
                 assert begun.wait(WAIT_S)
-                with calling_at(step, stand, HOMES):
+                with calling_at(step, stand, LOCAL_FILES):
                     lock.release()
                     assert lock.acquire(blocking=False)
                 stands.set()
@@ -255,7 +255,7 @@ def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, backgr
 
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(type(lock), "_local_twin", make_twin)
-                with calling_at(move_step, let_him, HOMES):
+                with calling_at(move_step, let_him, LOCAL_FILES):
                     copied = copy.copy(lock)
             goes_on.set()
             user.result()

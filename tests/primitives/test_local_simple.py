@@ -35,7 +35,8 @@ def emptied(line):
 @pytest.mark.parametrize("operation", ["put", "get", "move"])
 def test_a_put_may_come_at_any_line_of_another_call(operation, late_group):
     """By a finalizer or signal handler: all items come out, once each."""
-    files = {str(Path(local.__file__).with_name(f"{name}.py")) for name in ("home", "home_rooms", "home_simple")}
+    names = ("local", "local_monitor", "local_simple_queue")
+    files = {str(Path(local.__file__).with_name(f"{name}.py")) for name in names}
     step, places = 0, ["somewhere"]
     while places:
         step, places = step + 1, []

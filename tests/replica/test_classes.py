@@ -14,7 +14,7 @@ from dthreading.wire.classes.data import Data
 from dthreading.wire.nonces import marked
 from replicas.classes.host import Host
 from replicas.classes.host_messages import MAKING, Failed
-from replicas.classes.patched_modules import Clock
+from replicas.classes.library import Clock
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.peer_messages import Ask

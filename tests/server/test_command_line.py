@@ -201,7 +201,7 @@ def test_systemd_and_json_logs(tmp_path: Path) -> None:
 def test_a_newcomer_that_waits_tells_systemd_that_it_is_alive(tmp_path: Path, nobody: str) -> None:
     """Before READY it may take as long as an operator does, and systemd ends what says nothing for 90 seconds."""
     program = (
-        "import sys; from replicas import cli; from replicas.daemon import running; running.ALIVE_S = 0.05;"
+        "import sys; from replicas import cli; from replicas.daemon import lifecycle; lifecycle.ALIVE_S = 0.05;"
         "sys.exit(cli.main(sys.argv[1:]))"
     )
     (tmp_path / "secret").write_text("5e" * 32)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from replicas.classes.host import Host
 from replicas.classes.host_messages import MAKING, Done, Failed, Key, pack, unpack
-from replicas.classes.patched_modules import Clock
+from replicas.classes.library import Clock
 from tests.sim.classes import DATA
 
 if TYPE_CHECKING:

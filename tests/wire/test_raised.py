@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import copyreg
+import json
 import pickle
 import socket
 import subprocess
@@ -214,3 +215,13 @@ def test_a_way_that_was_registered_for_a_class_is_taken(monkeypatch: pytest.Monk
     """Packages that pickle tracebacks do so."""
     monkeypatch.setitem(copyreg.dispatch_table, Keyword, lambda error: (Reduced, (error.status,)))
     assert decode_item(encode_item(Keyword("no", status=404))).number == 404
+
+
+def test_items_in_queues_name_the_module_that_releases_have_named() -> None:
+    """What b587be1 has put is read by this name, and what is put today is read there."""
+    error = json.JSONDecodeError("no", "text", 1)
+    error.__cause__ = KeyError("why")
+    item = encode_item(error)
+    assert b"dthreading.wire.raised" in item
+    assert b"give" in item
+    assert type(decode_item(item).__cause__) is KeyError

@@ -54,7 +54,7 @@ class Hosting:
             del self._hosts[number]
         elif message[0] is None:
             from replicas.classes.host import Host  # noqa: PLC0415 - as above
-            from replicas.classes.patched_modules import Clock  # noqa: PLC0415
+            from replicas.classes.library import Clock  # noqa: PLC0415
 
             self._hosts[number] = Host(Clock(self._clock), lambda *_: None)
         else:

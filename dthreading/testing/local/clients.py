@@ -71,7 +71,7 @@ class LocalClient(Speaker):
         target: Target,
         operation: str,
         arguments: tuple[Any, ...],
-        policy: CallPolicy,
+        manner: CallPolicy,
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
@@ -80,15 +80,15 @@ class LocalClient(Speaker):
     ) -> Answer:
         """As `runtime.Client.call`."""
         if self._group.is_here():
-            return self._say(target, operation, arguments, policy)
-        until = None if timeout is None or not policy.parks else self._group.clock.now() + timeout
+            return self._say(target, operation, arguments, manner)
+        until = None if timeout is None or not manner.parks else self._group.clock.now() + timeout
         while True:
             if within and within != self.session:
-                raise loss(policy.on_lost.before, f"{operation} of {target}", "the group has ended it")
-            call = self._send(self._living_session(), target, operation, arguments, others, policy, kept)
-            if (answer := self._wait(call, policy, until, kept)) is not None:
+                raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
+            call = self._send(self._living_session(), target, operation, arguments, others, manner, kept)
+            if (answer := self._wait(call, manner, until, kept)) is not None:
                 target.known = True
-                if policy.uses_up:
+                if manner.uses_up:
                     self._group.submit(encode(wire.Acknowledge(answer.session, ((call.call_slot, call.number),))))
                 return answer
 
@@ -96,9 +96,9 @@ class LocalClient(Speaker):
         """As `runtime.Client.tell`, which may decline."""
         return False
 
-    def begin(self, target: Target, operation: str, arguments: Any, policy: CallPolicy, others: Any = ()) -> Call:
+    def begin(self, target: Target, operation: str, arguments: Any, manner: CallPolicy, others: Any = ()) -> Call:
         """As `runtime.Client.begin`."""
-        return self._send(self._living_session(), target, operation, arguments, others, policy)
+        return self._send(self._living_session(), target, operation, arguments, others, manner)
 
     def is_parked(self, call: Call) -> bool:
         """As `runtime.Client.is_parked`."""
@@ -122,17 +122,17 @@ class LocalClient(Speaker):
             self._withdraw(call, undo=True)
             call.session.finish(call)
 
-    def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], policy: CallPolicy) -> None:
+    def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], manner: CallPolicy) -> None:
         """As `runtime.Client.call_each`."""
         for arguments in each:
-            self.call(target, operation, arguments, policy)
+            self.call(target, operation, arguments, manner)
 
     def launch(self, question: Question, wake: Any, _former: object = None) -> Call:
         """As `runtime.Client.launch`."""
-        target, operation, arguments, policy, others, within = question
+        target, operation, arguments, manner, others, within = question
         if within and within != self.session:
-            raise loss(policy.on_lost.before, f"{operation} of {target}", "the group has ended it")
-        call = self._send(self._living_session(), target, operation, arguments, others, policy, wake=wake)
+            raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
+        call = self._send(self._living_session(), target, operation, arguments, others, manner, wake=wake)
         target.known = True
         return call
 
@@ -164,9 +164,9 @@ class LocalClient(Speaker):
         """Whether what is on record of that session is this client's: all of them share the records of the process."""
         return session in self._sessions
 
-    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
         """As `runtime.Client.detach`."""
-        self._unused.append((target, pin))
+        self._unused.append((target, leash))
         self._let_go()
 
     def _let_go(self) -> None:
@@ -217,15 +217,15 @@ class LocalClient(Speaker):
                     self._present = Session(opened)
         return present
 
-    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
+    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: CallPolicy) -> Answer:
         """In the thread that applies, nobody could wait for a reply: it would come after the wait."""
         present = self._present
-        if not policy.silent or not present.id:
+        if not manner.silent or not present.id:
             raise GroupUnreachable(
                 f"{operation} of {target}: it was asked by a finalizer that the collector ran in the thread of the"
                 " local group, where nothing can be waited for"
             )
-        self._send(present, target, operation, arguments, (), policy, unwaited=True)
+        self._send(present, target, operation, arguments, (), manner, unwaited=True)
         return Answer(None, present.id)
 
     def _send(
@@ -235,7 +235,7 @@ class LocalClient(Speaker):
         operation: str,
         arguments: tuple[Any, ...],
         others: tuple[Target, ...],
-        policy: CallPolicy,
+        manner: CallPolicy,
         kept: Callable[[Answer], object] | None = None,
         *,
         unwaited: bool = False,
@@ -251,7 +251,7 @@ class LocalClient(Speaker):
         handle = session.handles[target]
         values = tuple([session.handles[value] if type(value) is Target else value for value in arguments])
         call = session.begin()
-        call.unwaited, call.policy = unwaited, policy
+        call.unwaited, call.policy = unwaited, manner
         if wake is not None:
             call.wake = wake
             if call.over:  # with its session, just now
@@ -261,7 +261,7 @@ class LocalClient(Speaker):
             self._group.submit(encode(said))
             return call
         except BaseException:
-            self._interrupted(call, policy, kept)
+            self._interrupted(call, manner, kept)
             raise
 
     def _attach(self, session: Session, target: Target) -> None:
@@ -277,7 +277,7 @@ class LocalClient(Speaker):
         self._group.submit(encode(wire.Withdraw(call.session.id, call.call_slot, call.number, undo)))
 
     def _wait(
-        self, call: Call, policy: CallPolicy, until: float | None, kept: Callable[[Answer], object] | None
+        self, call: Call, manner: CallPolicy, until: float | None, kept: Callable[[Answer], object] | None
     ) -> Answer | None:
         """The answer, which is a verdict if none has come by then; None where the call is to be made again."""
         try:
@@ -286,25 +286,25 @@ class LocalClient(Speaker):
                 self._withdraw(call, undo=False)
                 call.settle()
         except BaseException:
-            self._interrupted(call, policy, kept)
+            self._interrupted(call, manner, kept)
             raise
-        return self._end(call, policy)
+        return self._end(call, manner)
 
-    def _interrupted(self, call: Call, policy: CallPolicy, kept: Callable[[Answer], object] | None) -> None:
-        self._withdraw(call, undo=not policy.interrupt_keeps)
-        if not policy.interrupt_keeps:
+    def _interrupted(self, call: Call, manner: CallPolicy, kept: Callable[[Answer], object] | None) -> None:
+        self._withdraw(call, undo=not manner.interrupt_keeps)
+        if not manner.interrupt_keeps:
             call.session.finish(call)
             return
         call.settle()
         with contextlib.suppress(Exception):
-            if (answer := self._end(call, policy)) is not None and kept is not None:
+            if (answer := self._end(call, manner)) is not None and kept is not None:
                 kept(answer)
 
-    def _end(self, call: Call, policy: CallPolicy) -> Answer | None:
+    def _end(self, call: Call, manner: CallPolicy) -> Answer | None:
         """The answer; None where the call is to be made again."""
         if call.lost:
-            if policy.on_lost.during is not OnLost.RETRY:
-                raise loss(policy.on_lost.during, "a call", "the group has ended it")
+            if manner.on_lost.during is not OnLost.RETRY:
+                raise loss(manner.on_lost.during, "a call", "the group has ended it")
             if self._group.stopping:
                 raise GroupUnreachable("the local group was stopped")
             return None

@@ -24,7 +24,7 @@ from uuid import UUID
 import msgpack
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.classes import class_pickles
+from dthreading.wire.classes import pickled
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.codec import packing
 from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
@@ -228,7 +228,7 @@ class Data:
 
     def _pickled(self, value: Any) -> bytes:
         try:
-            return class_pickles.Pickler({id(cls): name for cls, name in self._names.items()}).dumps(value)
+            return pickled.Pickler({id(cls): name for cls, name in self._names.items()}).dumps(value)
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - pickle raises all sorts, and so do the classes that it asks
@@ -277,7 +277,7 @@ class Data:
         """The inverse of `dumps_error`."""
         arguments, held = self.loads(details)
         with contextlib.suppress(Exception):  # it is of a package that is not installed here
-            whole: Exception = class_pickles.loads(held.pop(_ERROR), self.classes.__getitem__)
+            whole: Exception = pickled.loads(held.pop(_ERROR), self.classes.__getitem__)
             return whole
         cls: Any = self.classes.get(name) or getattr(builtins, name, Exception)
         error: Exception = cls.__new__(cls, *arguments)
@@ -294,7 +294,7 @@ class Data:
                 raise ProtocolError(f"an int of {len(data)} bytes")
             return int.from_bytes(data, "big", signed=True)
         if code == _PICKLE and not self._answers:
-            return class_pickles.loads(data, self.classes.__getitem__)
+            return pickled.loads(data, self.classes.__getitem__)
         if code not in {_TUPLE, _TAGGED}:
             raise ProtocolError(f"a value of extension type {code}")
         parts = self._unpack(data)

@@ -15,12 +15,12 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading.wire.classes import decorators
+from dthreading.wire.classes import marks
 from dthreading.wire.messages import Status
-from replicas.classes.checkpoints import Image
 from replicas.classes.class_loader import Loaded
 from replicas.classes.host_messages import AT, LEFT, Step
-from replicas.classes.patched_modules import Clock
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
 from replicas.machine import log_commands
 from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
 from tests.sim.classes import DATA, SIGHT, VERSIONS, Version
@@ -165,7 +165,7 @@ class Object(Model):
 
     def _run(self, session: int, name: str, values: list[Any]) -> Any:
         """The bytes of what it returns, or where it waits."""
-        decorators.present.caller = str(session)
+        marks.present.caller = str(session)
         while self._holds(name, values):
             before = deepcopy(vars(self.me))
             try:
@@ -175,7 +175,7 @@ class Object(Model):
                 self.reference.seen.append("object: a call failed half way")
                 return _ANY_ERROR
             self.fresh = self.fresh and before == vars(self.me)
-            if not isinstance(result, decorators.Later):
+            if not isinstance(result, marks.Later):
                 return DATA.dumps(result)
             name, values = result.method.__name__, list(result.arguments)
         return [name, values]

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final
 
 from dthreading.testing.history.models.base import Answers, Model
 from dthreading.testing.history.recorded import Call, Error
-from dthreading.wire.classes import decorators
+from dthreading.wire.classes import marks
 
 __all__ = ["Replicated", "name_of"]
 
@@ -65,7 +65,7 @@ class Replicated(Model):
     def answers(self, state: bytes, call: Call, part: str) -> Answers:  # noqa: ARG002 - all at one moment
         me = self._thawed(state)
         function = getattr(type(me), call.operation)
-        decorators.present.caller = call.session
+        marks.present.caller = call.session
         try:
             if not _may_go_on(me, function, call.arguments):
                 yield Error("TimeoutError"), state  # where it was given a time; else it waits
@@ -76,7 +76,7 @@ class Replicated(Model):
             yield Error(type(error).__name__), state
             return
         finally:
-            decorators.present.caller = ""
+            marks.present.caller = ""
         yield None if answer is me else answer, _frozen(me)
 
     def ended(self, state: bytes, session: str) -> tuple[bytes, ...]:

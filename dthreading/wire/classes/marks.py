@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a replicated class says of its methods, and what they may ask. The decorators only leave marks: a class without
 `@replicated`, and one that runs in a test of its own, is plain Python.
+
+Stored data names this module, so it cannot be renamed.
 """
 
 from __future__ import annotations

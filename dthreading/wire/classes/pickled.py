@@ -2,6 +2,8 @@
 """Pickles in which a replicated class's own classes and functions stand by name: each side finds them in its own way.
 
 Hosts write them, and load those that hosts have written. Nothing that a client has sent is loaded as a pickle.
+
+Stored data names this module, so it cannot be renamed.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from dthreading.wire.classes.instance_parts import begun, filled, is_misread, taken_apart
-from dthreading.wire.exception_pickles import reduced
+from dthreading.wire.raised import reduced
 
 __all__ = ["PROTOCOL", "Pickler", "known", "loads"]
 

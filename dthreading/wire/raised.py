@@ -5,6 +5,8 @@ Pickle by itself calls the class with `args`, which fails where `__init__` takes
 behind. So an exception is copied as any other object is: made without `__init__`, and then given what it had. All that
 its pickle names is the standard library's, so released clients read it; but for classes that have a say in what they
 are given.
+
+Stored data names this module, so it cannot be renamed.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The few modules that a class finds otherwise than in any program, so that what it keeps means the same in the next
 host: one clock for all, one hash of a text, counters that can be pickled.
+
+Stored data names this module, so it cannot be renamed.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from collections.abc import Callable, Iterable
 from types import ModuleType
 from typing import Any, Final, Self
 
-from dthreading.wire.classes import decorators
+from dthreading.wire.classes import marks
 
 __all__ = ["Clock", "Count", "Cycle", "constant_copy", "stable_hash", "stand_ins"]
 
@@ -90,7 +92,7 @@ def stand_ins(clock: Clock, *, dates: bool) -> dict[str, ModuleType]:
         return replicated if cls is None else cls
 
     clocks = ("time", "monotonic", "perf_counter")
-    objects = _like("dthreading.objects", decorators.__name__, replicated=replicated)
+    objects = _like("dthreading.objects", marks.__name__, replicated=replicated)
     queue = _like("dthreading.queue", "queue")
     found = [
         _like("time", "time", **dict.fromkeys(clocks, seconds), **{f"{name}_ns": nanoseconds for name in clocks}),

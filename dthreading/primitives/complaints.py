@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is said of an object that no other process shares by name: nothing, a warning or an error, as the user wants."""
+"""What is said of an object that no other process shares by name: nothing, a warning or an error, as the user wants.
+
+Warning filters name this module, so it cannot be renamed.
+"""
 
 import os
 import warnings
