@@ -37,7 +37,7 @@ class Hold(NamedTuple):
 class Holds(Record):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "counted_since", "inherited", "local", "unwound", "uses_left", "uses_needed")
+    __slots__ = ("_by_thread", "anybody", "counted_since", "inherited", "local", "unwound", "uses_left", "uses_needed")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -45,6 +45,8 @@ class Holds(Record):
         """The parent held it when this process was forked: what is not on record here may be the parent's."""
         self.unwound = False
         """It was the forking thread that held it, so this process may come to the parent's `finally: release()`."""
+        self.anybody = 0
+        """The number under which a private Lock's holder was noted, who may be any thread."""
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
@@ -111,7 +113,7 @@ class Holds(Record):
     def leave_to_parent(self, forker: int) -> None:
         self.stop_keeping()
         self.inherited = self.inherited or bool(self._by_thread)
-        self.unwound = self.unwound or forker in self._by_thread
+        self.unwound = self.unwound or forker in self._by_thread or self.anybody in self._by_thread
         self.forget_all()
 
     def forget_all(self) -> None:

@@ -339,6 +339,7 @@ def _close_held(lock: LocalOwnable) -> None:
         raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
     try:
         lock._local_become(twin)
+        lock._proxy_holds.anybody = 0 if owner else token
         while is_local(lock):
             door = lock._local_door = Door()
             inside = _holder(lock)

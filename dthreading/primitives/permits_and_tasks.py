@@ -44,19 +44,21 @@ class Taken(Record):
     where threads do that.
     """
 
-    __slots__ = ("_counts", "_everybody", "_inherited", "_own", "_updating")
+    __slots__ = ("_counts", "_everybody", "_inherited", "_is_disowned", "_own", "_updating")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self._counts: dict[int, int] = {}
         self._everybody: weakref.WeakValueDictionary[int, _Counts] = weakref.WeakValueDictionary()
         self._own = _Own(self._everybody)
-        self._inherited = False
+        self._inherited = self._is_disowned = False
         self._updating = _thread.RLock()  # also for a finalizer that takes or gives in the middle of it
 
     def note(self, session: int, n: int = 1) -> None:
         """The calling thread has taken `n` in that session."""
         with self._updating:
+            if not self._counts:
+                self._is_disowned = False
             for counts in (self._counts, self._own.counts):
                 counts[session] = counts.get(session, 0) + n
             if self._outlives_proxies:
@@ -85,8 +87,10 @@ class Taken(Record):
         return given
 
     def disown(self) -> None:
-        """What the calling thread has taken was for others: it has moved a private object to the group."""
-        self._own.counts.clear()
+        """What the calling thread has taken may be anybody's: it has moved a private object to the group. That stays on
+        its record, since a child of its own may come to release it.
+        """
+        self._is_disowned = True
 
     def has(self, session: int) -> bool:
         return session in self._counts
@@ -94,7 +98,7 @@ class Taken(Record):
     def takers(self, session: int) -> dict[int, int]:
         takers = {token: count for token, counts in list(self._everybody.items()) if (count := counts.get(session))}
         # They add up to more once a thread has given back what another took: then nobody knows whose the rest are.
-        return takers if sum(takers.values()) <= self._counts.get(session, 0) else {}
+        return takers if sum(takers.values()) <= self._counts.get(session, 0) and not self._is_disowned else {}
 
     def forget_all(self) -> None:
         self._counts.clear()

@@ -78,6 +78,34 @@ def test_a_child_that_leaves_its_parents_with_releases_nothing(group: Group, sta
     program.ends(says=("held", "held", "parent"), complains="this process was forked")
 
 
+@pytest.mark.parametrize("make", ["Lock()", "Semaphore()"])
+def test_a_child_frees_nothing_private_that_was_held_beside_other_threads(
+    group: Group, start: Programs, make: str
+) -> None:
+    """It is shared at the fork, and nobody knows which thread has it: it may be the one that forks."""
+    program = start(
+        f"""
+        os.environ["DTHREADING_NAMING"] = "auto"
+        import threading as plain
+        def main():
+            lock = threading.{make}
+            plain.Thread(target=plain.Event().wait, daemon=True).start()
+            lock.acquire()
+            if not (child := os.fork()):
+                try:
+                    lock.release()
+                except threading.LockLost:
+                    say("refused")
+                os._exit(0)
+            os.waitpid(child, 0)
+            say(lock.acquire(blocking=False))
+        main()
+    """,
+        options=QUIET,
+    )
+    program.ends(says=("refused", "False"))
+
+
 @pytest.mark.parametrize(
     "make", ["Lock()", "RLock()", "Lock(name='x')", "RLock(name='x')", "Condition()", "Semaphore()"]
 )

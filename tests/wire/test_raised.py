@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import copyreg
-import json
 import pickle
 import socket
 import subprocess
@@ -219,9 +218,7 @@ def test_a_way_that_was_registered_for_a_class_is_taken(monkeypatch: pytest.Monk
 
 def test_items_in_queues_name_the_module_that_releases_have_named() -> None:
     """What b587be1 has put is read by this name, and what is put today is read there."""
-    error = json.JSONDecodeError("no", "text", 1)
-    error.__cause__ = KeyError("why")
-    item = encode_item(error)
+    item = encode_item(Frozen(7))
     assert b"dthreading.wire.raised" in item
     assert b"give" in item
-    assert type(decode_item(item).__cause__) is KeyError
+    assert decode_item(item).code == 7
