@@ -251,7 +251,8 @@ def test_a_worker_without_a_fence_is_found(pytester: pytest.Pytester) -> None:
     example = example.replace("nemesis.wait(strikes=3)", "for _ in range(30): nemesis.wait(); orders.check()")
     said = run(pytester, example, "--dthreading=1", "--nemesis-seed=5", failed=1)
     assert "begins with seed=5" in said
-    story = r"(web\d) +is paused\n.*\1 +LOST WRITE in orders: [^\n]* the fence went back from \d+ to \d+\n"
+    # The story has fences unless the other worker has come to keep the lock meanwhile.
+    story = r"(web\d) +is paused\n.*\1 +LOST WRITE in orders: [^\n]*seen(: the fence went back from \d+ to \d+)?\n"
     assert re.search(story, said, re.DOTALL)
     assert "dthreading/testing" not in said, "our frames are hidden"
 
