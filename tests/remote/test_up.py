@@ -120,10 +120,10 @@ def test_a_group_grows_over_its_zones_and_lost_members_are_replaced(world: World
     world.switch_off("b1")
     assert "replace b1" in world.up(code=1)
     foreign = world.home("b2") / FOLDER / "secret"
-    foreign.parent.mkdir(parents=True, exist_ok=True)
+    (foreign.parent / "lib/dthreading-former").mkdir(parents=True)
     foreign.write_text("ab" * 32)
     assert "is not the secret that b2 has" in world.up("replace", "b1", code=2)
-    foreign.unlink()
+    shutil.rmtree(foreign.parent)
     follow(world, world.up("replace", "b1"))
     assert members(world).keys() == {"a1", "b2", "c1"}
 

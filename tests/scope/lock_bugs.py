@@ -21,7 +21,7 @@ BUGS: Final = (
     Bug(
         "a Withdraw that overtakes its call is forgotten",
         "replicas.machine.core:Machine._withdraw",
-        "call slot = self._new_number(session, withdraw.call_slot, withdraw.number)",
+        "call_slot = self._new_number(session, withdraw.call_slot, withdraw.number)",
         "return",
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),
@@ -84,7 +84,7 @@ BUGS: Final = (
     Bug(
         "a client does not send its calls again",
         "dthreading.session.core:ClientSession._take_up",
-        "if call slot not in left:",
+        "if call_slot not in left:",
         "if False:",
         LockScope(acquires=1, breaks=1),
     ),
@@ -98,8 +98,8 @@ BUGS: Final = (
     Bug(
         "an undo is not sent again",
         "dthreading.session.core:ClientSession._take_up",
-        "for call slot in left:",
-        "for call slot in ():",
+        "for call_slot in left:",
+        "for call_slot in ():",
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),
 )
