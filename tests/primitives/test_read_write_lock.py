@@ -77,7 +77,7 @@ def test_all_are_served_in_the_order_of_their_coming(lock, thread, until_in_line
             threads[one](sides[one].release).result(WAIT_S)
 
 
-def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, background, until_in_line, interruptible):
+def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, thread, background, until_in_line, interruptible):
     def read_behind_it():
         until_in_line(lock, 1)
         reader = background(lock.reader.acquire)
@@ -85,7 +85,7 @@ def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, background, 
         interruptible()
         return reader.result()
 
-    background(lock.reader.acquire).result()
+    thread()(lock.reader.acquire).result()  # it lives on, so no other thread gets its ident and its hold
     with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - it may strike before the thread's start has returned
         behind = background(read_behind_it)
         lock.writer.acquire()

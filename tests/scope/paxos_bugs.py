@@ -34,16 +34,16 @@ BUGS: Final = (
     ),
     Bug(
         "a promise is answered before it is durable",
-        f"{_PAXOS}agent:Agent._on_prepare",
+        f"{_PAXOS}core:Paxos._on_prepare",
         "self._output.send_after_sync.append",
         "self._output.send_now.append",
         _SLOW,
     ),
     Bug(
         "an acceptor accepts below its promise",
-        f"{_PAXOS}agent:Agent._on_accept",
-        "message.ballot < self._acceptor.promised",
-        "message.ballot < self._acceptor.promised and not message.values",
+        f"{_PAXOS}core:Paxos._on_accept",
+        "ballot < self._acceptor.promised",
+        "ballot < self._acceptor.promised and not message.values",
         _PLAIN,
     ),
     Bug(
@@ -63,7 +63,7 @@ BUGS: Final = (
     Bug(
         "a leader counts itself before its own sync",
         f"{_PAXOS}leader:Leadership.chosen",
-        "min(self.last, self._acceptor.durable)",
+        "self._acceptor.durable",
         "self.last",
         _SLOW,
     ),
@@ -91,8 +91,8 @@ BUGS: Final = (
     Bug(
         "a follower takes the leader's floor for what it accepted under another ballot",
         f"{_PAXOS}follower:Following.held",
-        "min(self.commit, self.received)",
-        "min(self.commit, self._acceptor.log.last)",
+        "min(received, self.commit)",
+        "0 if self.received is None else min(self._acceptor.log.last, self.commit)",
         Scope(ballots=3, slots=2, catching_up=False),
     ),
     Bug(
@@ -126,14 +126,14 @@ BUGS: Final = (
     ),
     Bug(
         "a new leader proposes past a change of members that it found",
-        f"{_PAXOS}agent:Agent._lead_after",
+        f"{_PAXOS}core:Paxos._lead_after",
         "leadership.barrier = slot",
         "pass",
         _GROWS,
     ),
     Bug(
         "a leader goes on in a new epoch without phase 1",
-        f"{_PAXOS}agent:Agent._enter_epoch",
+        f"{_PAXOS}core:Paxos._enter_epoch",
         "self._prepare(transfer=False)",
         "ballot = self._leadership.ballot\n"
         "        self._leadership = Leadership(self._acceptor, self.replica, self.configuration, self._now_ms)\n"
@@ -150,13 +150,13 @@ BUGS: Final = (
     Bug(
         "in a new epoch, phase 2 counts a quorum of the old one's size",
         f"{_PAXOS}leader:Leadership._quorum_of",
-        "[self.configuration.quorum - 1]",
-        "[self.configuration.quorum - 1 - (self.configuration.epoch > 1)]",
+        "[-self._quorum]",
+        "[-self._quorum + (self.configuration.epoch > 1)]",
         _TWO_OF_ONE,
     ),
     Bug(
         "a candidate whose epoch ended goes on with the votes of the old one",
-        f"{_PAXOS}agent:Agent._enter_epoch",
+        f"{_PAXOS}core:Paxos._enter_epoch",
         " or self._candidacy is not None",
         "",
         _REPLACES,
@@ -170,7 +170,7 @@ BUGS: Final = (
     ),
     Bug(
         "a leader that is removed leads on",
-        f"{_PAXOS}agent:Agent._enter_epoch",
+        f"{_PAXOS}core:Paxos._enter_epoch",
         "        self._stand_back()",
         "        if self._leadership is None:\n            self._stand_back()",
         _REPLACES,
