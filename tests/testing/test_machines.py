@@ -244,15 +244,15 @@ def test_a_nemesis_without_a_victim_fails(machines: Machines) -> None:
 
 
 @pytest.mark.usefixtures("outside")
-def test_a_worker_without_a_fence_is_found(pytester: pytest.Pytester) -> None:
+def test_a_worker_without_a_fence_is_found(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """The example of the page, with the fences left out, and as many strikes as it takes."""
+    monkeypatch.setenv("DTHREADING_KEEP_LOCKS", "0")  # holds of a kept lock have no fences for the story
     (example,) = re.findall(r"test_orders.py -->\n```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
     example = example.replace("= lock.fence", "= None")
     example = example.replace("nemesis.wait(strikes=3)", "for _ in range(30): nemesis.wait(); orders.check()")
     said = run(pytester, example, "--dthreading=1", "--nemesis-seed=5", failed=1)
     assert "begins with seed=5" in said
-    # The story has fences unless the other worker has come to keep the lock meanwhile.
-    story = r"(web\d) +is paused\n.*\1 +LOST WRITE in orders: [^\n]*seen(: the fence went back from \d+ to \d+)?\n"
+    story = r"(web\d) +is paused\n.*\1 +LOST WRITE in orders: [^\n]* the fence went back from \d+ to \d+\n"
     assert re.search(story, said, re.DOTALL)
     assert "dthreading/testing" not in said, "our frames are hidden"
 
