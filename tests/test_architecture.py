@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ast
 import os
+import pkgutil
 import subprocess
 import sys
 import sysconfig
@@ -326,3 +327,17 @@ def test_a_process_loads_what_it_needs(program: str) -> None:
     # -S: what an editable installation loads by itself is nobody's concern.
     command = [sys.executable, "-S", "-c", program]
     subprocess.run(command, check=True, cwd=ROOT, env={**os.environ, "PYTHONPATH": paths}, timeout=60)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "dthreading.wire.classes.marks:when",
+        "dthreading.wire.classes.pickled:known",
+        "replicas.classes.images:_table",
+        "replicas.classes.library:Count",
+    ],
+)
+def test_what_stored_objects_name_stays_where_it_is(name: str) -> None:
+    """Classes and their pickled states have these names in them; what is written and read by one tree shows no move."""
+    assert pkgutil.resolve_name(name).__module__ == name.partition(":")[0]

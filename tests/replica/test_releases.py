@@ -217,3 +217,13 @@ def test_of_two_threads_that_release_one_hold_the_second_hears_the_log() -> None
     two = Two()
     assert two.release() == [EARLY]
     assert two.release() == [(Status.ERROR, ("runtime", "release unlocked lock", ()))]
+
+
+def test_the_copy_of_an_inner_release_is_not_taken_for_the_outermost() -> None:
+    """The state is the one behind it, in which a release would leave no level."""
+    two = Two("RLock")
+    two.call(ANN, "acquire", True, 1)
+    inner = two.words(ANN, "release", two.fence, 1, tell=True)
+    two.say(two.chief, ANN, inner)
+    two.say(two.chief, ANN, inner)
+    assert set(two.heard(ANN, inner.call_slot)) == {(Status.OK, 1)}
