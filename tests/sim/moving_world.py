@@ -272,7 +272,7 @@ class MovingWorld(World):
             all(async_call.over for async_call in self.errands)
             and not any(self._is_coming(newcomer) for newcomer in self.watch.members.newcomers)
             and not any(self._lingers(program) for program in self.programs.values())
-            and all(self._is_local(client) for client in self.clients)
+            and all(self._has_followed(client) for client in self.clients)
             and super()._all_is_well()
         )
 
@@ -296,7 +296,7 @@ class MovingWorld(World):
         )
         return asks or any(node_of(address) in told for address in self._member_addresses)
 
-    def _is_local(self, client: Any) -> bool:
+    def _has_followed(self, client: Any) -> bool:
         """It is connected to a member, and knows them all."""
         if client.session.over or (client.finished and not client.session.id):
             return True
@@ -318,6 +318,6 @@ class MovingWorld(World):
         known = self.watch.members
         lines = [f"members {known.configuration.ids}, newcomers {known.newcomers}, lost {self.lost}"]
         lines += [f"machine {node} lingers" for node, program in self.programs.items() if self._lingers(program)]
-        lines += [f"{client.name} is not at home" for client in self.clients if not self._is_local(client)]
+        lines += [f"{client.name} lags" for client in self.clients if not self._has_followed(client)]
         lines += [f"machine {node} is replica {program.replica}" for node, program in self.programs.items()]
         return "\n".join([*lines, *map(str, self.errands), super().describe()])
