@@ -204,7 +204,12 @@ class SentCall:
             raise self._failure
 
     def __del__(self) -> None:
+        self.log_failure()
+
+    def log_failure(self) -> None:
+        """If it has failed, and nobody has heard of that."""
         if self._failure is not None and not self._is_known:
+            self._is_known = True
             logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
 
     def __str__(self) -> str:
@@ -270,11 +275,14 @@ async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) 
 
 def _wait_for_answers() -> None:
     """A program may end right after a `set()`."""
-    until = monotonic() + runtime.client().settings.lease if _unanswered else 0.0
+    awaited = list(_unanswered)  # their finalizers would come too late
+    until = monotonic() + runtime.client().settings.lease if awaited else 0.0
     while _unanswered and monotonic() < until:
         sleep(MOMENT_S)
     for said in list(_unanswered):
         logger.error("%s may not have happened: the process ends, and the group has not answered", said)
+    for said in awaited:
+        said.log_failure()
 
 
 runtime.last_words.append(_wait_for_answers)

@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a process says at its end of calls that nobody awaits."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from dthreading.connection import event_loops
+from dthreading.errors import GroupUnreachable
+from dthreading.session import CHANGE, Question
+
+
+def test_a_call_that_fails_while_the_process_ends_is_told_once_before_that(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The service thread may still have it in hand then, so its finalizer would come too late."""
+    in_hand = [event_loops.SentCall(Question("Event 'left'", "set", (), CHANGE), None)]
+    client = SimpleNamespace(settings=SimpleNamespace(lease=600))
+    monkeypatch.setattr(event_loops, "runtime", SimpleNamespace(client=lambda: client))
+    monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))
+    monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].over(GroupUnreachable("away")))
+    event_loops._wait_for_answers()
+    told = ["set of Event 'left' failed, and nobody waits for it: away"]
+    assert caplog.messages == told
+    in_hand[0].__del__()
+    assert caplog.messages == told
