@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import threading
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -68,3 +69,23 @@ def test_a_replica_does_not_hide_on_the_loopback_address_of_its_name(monkeypatch
 
     look_three_times(monkeypatch, find)
     assert [one.fileno() for one in found[:2]] == [-1, -1]
+
+
+def test_a_socket_that_is_found_after_the_replica_has_ended_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    found: list[socket.socket] = []
+    ended = threading.Event()
+    join = Loop.shutdown_default_executor
+
+    async def all_tasks_are_over(loop: Loop, *timeout: Any) -> None:
+        ended.set()
+        await join(loop, *timeout)
+
+    def find() -> socket.socket:
+        if len(found) == 2:
+            ended.wait()
+        found.append(socket.create_server(("127.0.0.2", 0)))
+        return found[-1]
+
+    monkeypatch.setattr(Loop, "shutdown_default_executor", all_tasks_are_over)
+    look_three_times(monkeypatch, find)
+    assert [one.fileno() for one in found] == [-1, -1, -1]
