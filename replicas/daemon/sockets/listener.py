@@ -260,13 +260,13 @@ class Staying:
     def _look(self) -> None:
         if _is_ours(self._socket):
             self._timer = self._loop.call_later(STAYS_LOOK_S, self._look)
-        else:
-            self._loop.spawn(self._move(), "listen at another address")
+        else:  # To look a name up may take long, so a thread does it.
+            self._loop.run_in_executor(None, listen, self._options).add_done_callback(self._move)
 
-    async def _move(self) -> None:
-        """To look a name up may take long, so a thread does it."""
+    def _move(self, looked_up: asyncio.Future[socket.socket]) -> None:
+        """No task: one that is cancelled at the end would drop the socket that its thread still finds."""
         try:
-            found = await asyncio.to_thread(listen, self._options)
+            found = looked_up.result()
         except BadOptions as error:  # there is no other address yet, or something else has the port there
             found = None
             if str(error) != self._said:
