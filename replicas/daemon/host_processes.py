@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from replicas.classes.host_messages import BOARD, MAKING, Done, Failed, frame, frames
 from replicas.daemon.log_output import LogLimiter, log
+from replicas.daemon.memory_files import memory_file
 
 if TYPE_CHECKING:
     from replicas.daemon.loop import Loop
@@ -33,7 +34,6 @@ LOOK_S: Final = 0.5
 LINES_PER_LOOK_MAX: Final = 500
 """Of what methods print, the log takes so many lines."""
 
-_MFD_CLOEXEC: Final = 1
 
 MAIN: Final = (
     "import sys; _, link, board, count, *paths = sys.argv; sys.path[:0] = paths[: int(count)];"
@@ -91,16 +91,6 @@ class Hosts:
             self._loop.call_soon(said, Failed(0, MAKING, "internal", f"has no host: none can be started ({error})"))
 
 
-def _memory_file() -> int:
-    """Interpreters that were built for any Linux, as those of conda and uv, lack `os.memfd_create`."""
-    import ctypes  # noqa: PLC0415 - most groups have no classes
-
-    descriptor = int(ctypes.CDLL(None, use_errno=True).memfd_create(b"board", _MFD_CLOEXEC))
-    if descriptor < 0:
-        raise OSError(error := ctypes.get_errno(), os.strerror(error))
-    return descriptor
-
-
 class _Process:
     """One host."""
 
@@ -120,7 +110,7 @@ class _Process:
             self._link, link = socket.socketpair()
             ours.enter_context(self._link)
             theirs.enter_context(link)
-            theirs.callback(os.close, board := _memory_file())
+            theirs.callback(os.close, board := memory_file())
             os.ftruncate(board, BOARD.size)
             self._board = ours.enter_context(mmap.mmap(board, BOARD.size))
             self._process = subprocess.Popen(  # noqa: S603 - who may add classes is trusted

@@ -11,7 +11,7 @@ import ssl
 from typing import TYPE_CHECKING
 
 from dthreading.wire.certificates import BEGINS, ENDS
-from replicas.daemon.sockets.credentials import as_file
+from replicas.daemon.memory_files import as_file
 
 if TYPE_CHECKING:
     from dthreading.wire.identity import Certificates

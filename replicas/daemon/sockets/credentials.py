@@ -8,8 +8,6 @@ held before is in force.
 
 from __future__ import annotations
 
-import contextlib
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,12 +16,13 @@ from dthreading.wire.auth import Binding
 from dthreading.wire.certificates import NEEDED, make_certificate
 from dthreading.wire.keys import Keys, default_secret_path, load_keys, make_keys
 from replicas.daemon.log_output import log
+from replicas.daemon.memory_files import as_file
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.ca_certificates import Issued
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from dthreading.wire.identity import Certificates, Identity
     from dthreading.wire.keys import Key
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from dthreading.wire.tls_channel import Channel
     from replicas.daemon.settings.options import Options
 
-__all__ = ["Credentials", "Unencrypted", "as_file", "credentials"]
+__all__ = ["Credentials", "Unencrypted", "credentials"]
 
 
 class Unencrypted(Exception):
@@ -181,18 +180,6 @@ def _certified(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) 
     certificate, pem = make_certificate(key.secret, key.group)
     with as_file(pem) as path:  # `ssl` takes nothing else
         return server_context(path, choose), Binding.to_certificate(certificate)
-
-
-@contextlib.contextmanager
-def as_file(text: bytes) -> Iterator[str]:
-    """A path at which only we can read it. In memory where that can be: a container may have no folder to write to."""
-    import tempfile  # noqa: PLC0415 - as above
-
-    in_memory = hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir()
-    with os.fdopen(os.memfd_create("key"), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
-        file.write(text)
-        file.flush()
-        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name
 
 
 def credentials(options: Options) -> Credentials:

@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Files that are in memory alone, since a container may have no folder to write to."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+__all__ = ["as_file", "memory_file"]
+
+_MFD_CLOEXEC: Final = 1
+
+
+def memory_file() -> int:
+    """Its descriptor, on Linux. Interpreters that were built for any Linux (conda, uv) lack `os.memfd_create`."""
+    import ctypes  # noqa: PLC0415 - takes long, and a group on one machine may need none
+
+    descriptor = int(ctypes.CDLL(None, use_errno=True).memfd_create(b"dthreading", _MFD_CLOEXEC))
+    if descriptor < 0:
+        raise OSError(error := ctypes.get_errno(), os.strerror(error))
+    return descriptor
+
+
+@contextlib.contextmanager
+def as_file(text: bytes) -> Iterator[str]:
+    """A path at which only we can read it; that of a temporary file where files in memory have none."""
+    import tempfile  # noqa: PLC0415 - as above
+
+    in_memory = sys.platform == "linux" and Path("/proc/self/fd").is_dir()
+    with os.fdopen(memory_file(), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
+        file.write(text)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name
