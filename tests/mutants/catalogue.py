@@ -5,7 +5,7 @@ Each file of bugs/ is an area, and each of its tables a bug, under the name by w
 
     wrong      what goes wrong, in a sentence
     function   "replicas/paxos Leadership.chosen": the folder, and the function, with its class where that helps
-    skips, true, false, confuses, returns
+    skips, true, false, confuses, replaces, returns
                exactly one of them: the fault, as faults.py describes it
     unit       where there is one: one case of a test, as pytest is told of it, that fails with this bug
 
@@ -71,21 +71,28 @@ class Bug:
 
     def module(self) -> tuple[Path, ast.Module]:
         """The file that has the function, and its code with the bug in it."""
-        folder, name = self.function.split()
-        owner, _, function = name.rpartition(".")
-        fault, given = self.fault
-        definition = re.compile(rf"def _*{function}\b")
-        found = []
-        for path, source in _sources(folder).items():
-            if definition.search(source):
-                tree = ast.parse(source)
-                found += [(path, tree) for one in _functions(tree, owner, function) if FAULTS[fault](one, given)]
-        if len(found) != 1:
-            raise DoesNotApplyError(
-                f"the bug {self.name!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
-                f" and have a place for `{fault} = {given!r}`"
-            )
-        return found[0][0], ast.fix_missing_locations(found[0][1])
+        trees: dict[Path, ast.Module] = {}
+        path, _ = spoil(self.name, trees, self.function, *self.fault)
+        return path, trees[path]
+
+
+def spoil(bug: str, trees: dict[Path, ast.Module], function: str, fault: str, given: str) -> tuple[Path, Function]:
+    """Makes a function wrong, in the tree of its file. `trees` has what was read so far, so that faults add up."""
+    folder, name = function.split()
+    owner, _, short = name.rpartition(".")
+    definition = re.compile(rf"def _*{short}\b")
+    found = []
+    for path, source in _sources(folder).items():
+        if definition.search(source):
+            tree = trees.setdefault(path, ast.parse(source))
+            found += [(path, one) for one in _functions(tree, owner, short) if FAULTS[fault](one, given)]
+    if len(found) != 1:
+        raise DoesNotApplyError(
+            f"the bug {bug!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
+            f" and have a place for `{fault} = {given!r}`"
+        )
+    ast.fix_missing_locations(found[0][1])
+    return found[0]
 
 
 @functools.cache

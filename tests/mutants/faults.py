@@ -18,13 +18,12 @@ SIMPLE: Final = ast.Expr | ast.Assign | ast.AugAssign | ast.AnnAssign | ast.Dele
 
 def skips(function: Function, names: str) -> int:
     """Leaves out each call, assignment, deletion and raise in which these names stand."""
-    statements = [node for node in _nodes(function) if isinstance(node, SIMPLE) and _uses(node, names)]
-    return _replace(function, statements, ast.Pass)
+    return _replace(function, _statements(function, names), ast.Pass)
 
 
 def true(function: Function, names: str) -> int:
     """Takes each check in which these names stand to be true."""
-    return _replace(function, _checks(function, names), lambda: ast.Constant(value=True))
+    return _replace(function, _checks(function, names), _always)
 
 
 def false(function: Function, names: str) -> int:
@@ -43,6 +42,12 @@ def confuses(function: Function, names: str) -> int:
     return places
 
 
+def replaces(function: Function, names: str) -> int:
+    """Given "prepare: self.lead()", does the second in the place of each statement that `skips` would leave out."""
+    names, code = names.split(": ", 1)
+    return _replace(function, _statements(function, names), lambda: ast.If(_always(), ast.parse(code).body, []))
+
+
 def returns(function: Function, expression: str) -> int:
     """Does nothing, and returns this."""
     function.body = [ast.Return(ast.parse(expression, mode="eval").body)]
@@ -50,9 +55,13 @@ def returns(function: Function, expression: str) -> int:
 
 
 FAULTS: Final[dict[str, Callable[[Function, str], int]]] = {
-    fault.__name__: fault for fault in (skips, true, false, confuses, returns)
+    fault.__name__: fault for fault in (skips, true, false, confuses, replaces, returns)
 }
 """Each changes the function, and says in how many places."""
+
+
+def _always() -> ast.expr:
+    return ast.Constant(value=True)
 
 
 def _nodes(node: ast.AST) -> Iterator[ast.AST]:
@@ -68,6 +77,10 @@ def _name(node: ast.Name | ast.Attribute) -> str:
 
 def _uses(node: ast.AST, names: str) -> bool:
     return set(names.split()) <= {_name(one) for one in ast.walk(node) if isinstance(one, ast.Name | ast.Attribute)}
+
+
+def _statements(function: Function, names: str) -> list[ast.AST]:
+    return [node for node in _nodes(function) if isinstance(node, SIMPLE) and _uses(node, names)]
 
 
 def _checks(function: Function, names: str) -> list[ast.AST]:

@@ -156,6 +156,7 @@ def test_a_bug_that_does_not_fit_is_said_to_be_written_anew(function: str, name:
         ("skips", "log last", "self.log = last", "pass"),
         ("true", "ballot", "ballot > self.promised", "True"),
         ("false", "ready", "self.ready", "False"),
+        ("replaces", "sync: self.flush()", "self._sync()", "if True:\n            self.flush()"),
         ("confuses", "last with first", "self.log = last", "self.log = first"),
     ],
 )

@@ -1,45 +1,40 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bugs on purpose: one clause of the shipping code replaced in memory, to see that a search finds what it breaks."""
+"""Bugs on purpose: one method of the shipping code is wrong for a while, to see that a search finds it."""
 
 from __future__ import annotations
 import __future__
 
+import ast
 import contextlib
 import importlib
-import inspect
-import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
+from unittest import mock
+
+from tests.mutants.catalogue import ROOT, spoil
 
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """What is planted where, and what a search for it must look like."""
+    """What is planted where, as in tests/mutants, and the scope in which it must be found."""
 
     name: str
-    where: str
-    """`module:Class.method`."""
-    old: str
-    new: str
+    function: str
+    faults: dict[str, str]
     scope: Any
-    """In which it must be found."""
 
     @contextlib.contextmanager
     def planted(self) -> Iterator[None]:
         """The code has this bug."""
-        module_name, path = self.where.split(":")
-        class_name, method = path.split(".")
-        module = importlib.import_module(module_name)
-        owner = getattr(module, class_name)
-        before = inspect.getattr_static(owner, method)
-        source = textwrap.dedent(inspect.getsource(before.fget if isinstance(before, property) else before))
-        assert source.count(self.old) == 1, f"{self.name}: {self.where} does not read as it did"
+        trees: dict[Path, ast.Module] = {}
+        for fault, given in self.faults.items():
+            path, method = spoil(self.name, trees, self.function, fault, given)
+        [owner] = [one.name for one in trees[path].body if isinstance(one, ast.ClassDef) and method in one.body]
+        module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
         names: dict[str, Any] = {}
-        flags = __future__.annotations.compiler_flag
-        exec(compile(source.replace(self.old, self.new), f"<{self.name}>", "exec", flags), vars(module), names)
-        setattr(owner, method, names[method])
-        try:
+        code = compile(ast.Module([method], []), f"<{self.name}>", "exec", __future__.annotations.compiler_flag)
+        exec(code, vars(module), names)
+        with mock.patch.object(getattr(module, owner), method.name, names[method.name]):
             yield
-        finally:
-            setattr(owner, method, before)

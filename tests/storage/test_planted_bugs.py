@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.mutants.catalogue import DoesNotApplyError
 from tests.storage.crashes.package import Edit, load
 from tests.storage.crashes.planted import PLANTED, Planted, hunt
 
@@ -24,9 +25,9 @@ def test_a_planted_bug_is_caught(planted: Planted) -> None:
 
 
 def test_a_bug_that_cannot_be_planted_is_an_error() -> None:
-    """The package has changed: the text must be looked for anew, or the test above would try the package itself."""
-    with pytest.raises(AssertionError, match="holds 0 times"):
-        load("nothing", [Edit("write_ahead_log.py", "no such text", "")])
+    """The package has changed: the function must be looked for anew, or the test above would try the package itself."""
+    with pytest.raises(DoesNotApplyError, match="0 functions"):
+        load("nothing", [Edit("WriteAheadLog.write", "skips", "no_such_name")])
 
 
 def test_a_copy_shares_nothing_with_the_package() -> None:

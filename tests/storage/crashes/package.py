@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies of the storage package with small slices, and, where a planted bug is wanted, with some of its text changed.
+"""Copies of the storage package with small slices, and, where a planted bug is wanted, with a function made wrong.
 
 The copies are what the crash search runs: the very source of `replicas.storage`, except that a slice of zeroing or of a
-snapshot is a few sectors instead of a megabyte, so that each is many operations. A text that is to be changed and is
-not there any more is an error, so nothing planted can silently become nothing.
+snapshot is a few sectors instead of a megabyte, so that each is many operations.
 """
 
 from __future__ import annotations
 
+import ast
 import importlib
 import importlib.machinery
 import importlib.util
@@ -18,6 +18,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 
 import replicas.storage
+from tests.mutants.catalogue import spoil
 
 __all__ = ["SEGMENT_BYTES", "Edit", "load"]
 
@@ -26,19 +27,16 @@ SEGMENT_BYTES: Final = 8 * 512
 
 
 class Edit(NamedTuple):
-    """In this file, this text instead of that."""
+    """A function of the package, and its fault as tests/mutants/faults.py describes it."""
 
-    file: str
-    old: str
-    new: str
+    function: str
+    fault: str
+    given: str
 
 
-SMALL: Final = (
-    Edit("segments.py", "ZEROING_SLICE_BYTES: Final = 256 * 1024", "ZEROING_SLICE_BYTES: Final = 5 * SECTOR"),
-    Edit("snapshot_file.py", "SYNC_SLICE_BYTES: Final = 1024 * 1024", "SYNC_SLICE_BYTES: Final = 700"),
-)
+SMALL: Final = {"ZEROING_SLICE_BYTES": 5 * 512, "SYNC_SLICE_BYTES": 700}
 
-_HOME: Final = Path(replicas.storage.__file__).parent
+_HOME: Final = Path(replicas.storage.__file__).resolve().parent
 
 
 class _Finder:
@@ -46,11 +44,14 @@ class _Finder:
 
     def __init__(self, package: str, edits: Iterable[Edit]) -> None:
         self._package = package
-        self._texts = {path.stem: path.read_text(encoding="utf-8") for path in _HOME.glob("*.py")}
-        for file, old, new in edits:
-            stem = file.removesuffix(".py")
-            assert self._texts[stem].count(old) == 1, f"{file} holds {self._texts[stem].count(old)} times: {old}"
-            self._texts[stem] = self._texts[stem].replace(old, new)
+        trees = {path: ast.parse(path.read_bytes()) for path in _HOME.glob("*.py")}
+        for function, fault, given in edits:
+            spoil(package, trees, f"replicas/storage {function}", fault, given)
+        nodes = [node for tree in trees.values() for node in tree.body if isinstance(node, ast.AnnAssign)]
+        constants = {ast.unparse(node.target): node for node in nodes}
+        for name, value in SMALL.items():
+            constants[name].value = ast.Constant(value)
+        self._texts = {path.stem: ast.unparse(tree) for path, tree in trees.items()}
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
         package, _, stem = name.partition(".")
@@ -73,7 +74,7 @@ def load(name: str, edits: Iterable[Edit] = ()) -> ModuleType:
     package = f"storage_copy_{name}"
     if package in sys.modules:
         return sys.modules[package]
-    finder = _Finder(package, (*SMALL, *edits))
+    finder = _Finder(package, edits)
     sys.meta_path.insert(0, finder)  # type: ignore[arg-type]
     try:
         return importlib.import_module(package)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Bugs planted in copies of the storage package: each must be caught, or the searches prove nothing.
 
-Each is one mistake that a storage engine has really been shipped with, as a change of text. `hunt` runs the searches
+Each is one mistake that a storage engine has really been shipped with. `hunt` runs the searches
 against it until one objects, and says after how many states.
 """
 
@@ -67,284 +67,134 @@ PLANTED: Final = (
     _planted(
         "a batch is acknowledged without a sync",
         "crashes",
-        (
-            "write_ahead_log.py",
-            "self._file.write_durable(self._position, sectors)",
-            "self._file.write(self._position, sectors)",
-        ),
+        ("WriteAheadLog.write", "confuses", "write_durable with write"),
     ),
     _planted(
         "a batch is synced before it is written",
         "crashes",
         (
-            "write_ahead_log.py",
-            "self._file.write_durable(self._position, sectors)",
-            "self._file.sync(); self._file.write(self._position, sectors)",
+            "WriteAheadLog.write",
+            "replaces",
+            "write_durable: self._file.sync(); self._file.write(self._position, sectors)",
         ),
     ),
-    _planted(
-        "a segment is named before its zeros are synced",
-        "crashes",
-        (
-            "segments.py",
-            "            self._file.sync()\n            self._zeroed += length",
-            "            self._zeroed += length",
-        ),
-    ),
-    _planted(
-        "a segment's name is not synced",
-        "crashes",
-        (
-            "segments.py",
-            "            self._disk.sync()\n            self._ready = True",
-            "            self._ready = True",
-        ),
-    ),
-    _planted(
-        "the identity is renamed before it is synced", "crashes", ("identity_file.py", "        aside.sync()\n", "")
-    ),
-    _planted(
-        "the identity's name is not synced",
-        "crashes",
-        ("identity_file.py", "IDENTITY_NAME)\n    disk.sync()", "IDENTITY_NAME)"),
-    ),
-    _planted(
-        "a snapshot is renamed before it is synced",
-        "crashes",
-        ("snapshot_file.py", "        self._file.sync()\n        yield\n", "        yield\n"),
-    ),
-    _planted(
-        "a snapshot's name is not synced",
-        "crashes",
-        ("snapshot_file.py", "SNAPSHOT_NAME)\n        self.disk.sync()", "SNAPSHOT_NAME)"),
-    ),
+    _planted("a segment is named before its zeros are synced", "crashes", ("SegmentMaker.slice", "skips", "file sync")),
+    _planted("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
+    _planted("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
+    _planted("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
+    _planted("a snapshot is renamed before it is synced", "crashes", ("SnapshotWriter.close", "skips", "sync")),
+    _planted("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
     _planted(
         "segments are dropped before the snapshot is in place",
         "crashes",
         (
-            "snapshot_file.py",
+            "SnapshotWriter.close",
+            "replaces",
             (
-                "        self._snapshots.put_in_place(self._aside, header)\n        yield\n"
-                "        yield from self._snapshots.installed(header)"
-            ),
-            (
-                "        yield from self._snapshots.installed(header)\n"
-                "        self._snapshots.put_in_place(self._aside, header)"
+                "put_in_place: yield from self._snapshots.installed(header); "
+                "self._snapshots.put_in_place(self._aside, header)"
             ),
         ),
     ),
-    _planted(
-        "segments are dropped together, with no sync between",
-        "crashes",
-        (
-            "write_ahead_log.py",
-            "            self._disk.remove(oldest.name)\n",
-            "            self._disk.remove(oldest.name); return True\n",
-        ),
-    ),
+    _planted("segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop", "skips", "sync")),
     _planted(
         "a segment is dropped that holds more than the snapshot",
         "crashes",
-        ("write_ahead_log.py", "self._segments[0].last_slot > slot", "self._segments[0].last_slot > slot + 2"),
+        ("WriteAheadLog.drop", "false", "last_slot"),
     ),
-    _planted(
-        "opening does not make the names durable that it found",
-        "crashes",
-        ("store.py", "        self._disk.sync()\n        rot = self._snapshots", "        rot = self._snapshots"),
-    ),
-    _planted(
-        "opening does not make the batch durable that it found",
-        "crashes",
-        ("repair.py", "    if sectors:\n        file.write_durable(position, sectors)\n", ""),
-    ),
-    _planted(
-        "mending drops the newest whole batch",
-        "crashes",
-        ("repair.py", "_blank(file, state.position)", "_blank(file, position)"),
-    ),
-    _planted("mending leaves the torn tail", "crashes", ("repair.py", "    _blank(file, state.position)\n", "")),
-    _planted(
-        "mending does not sync its zeros",
-        "crashes",
-        ("repair.py", "    if sectors:\n        file.sync()\n", ""),
-    ),
-    _planted(
-        "mending removes the segment that it stands in",
-        "crashes",
-        ("repair.py", "        if later > index:", "        if later >= index and later > 1:"),
-    ),
-    _planted(
-        "mending takes a segment for new that holds something",
-        "crashes",
-        ("repair.py", ' and not data.strip(b"\\0"):', ":"),
-    ),
+    _planted("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
+    _planted("opening does not make the batch durable that it found", "crashes", ("mend", "skips", "write_durable")),
+    _planted("mending drops the newest whole batch", "crashes", ("mend", "replaces", "blank: _blank(file, position)")),
+    _planted("mending leaves the torn tail", "crashes", ("mend", "skips", "blank")),
+    _planted("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
+    _planted("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
+    _planted("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
     _planted(
         "mending zeroes only where the torn tail begins",
         "crashes",
-        ("repair.py", "    for at in sectors:", "    for at in sectors[:1]:"),
+        ("blank", "replaces", "reached: sectors = batches.reached(data)[:1]"),
     ),
     _planted(
         "the identity is written over itself",
         "crashes",
-        ("identity_file.py", 'IDENTITY_ASIDE: Final = "identity.new"', 'IDENTITY_ASIDE: Final = "identity"'),
+        ("write_identity", "confuses", "IDENTITY_ASIDE with IDENTITY_NAME"),
     ),
     _planted(
         "a received snapshot's promise hides that of the one before",
         "crashes",
-        ("store.py", "promised=max(header.promised, former.promised)", "promised=header.promised"),
+        ("Storage.receive_snapshot", "false", "former"),
     ),
-    _planted(
-        "an older snapshot replaces a newer one",
-        "crashes",
-        ("snapshot_file.py", "if current is not None and current.slot >= header.slot:", "if False:"),
-    ),
+    _planted("an older snapshot replaces a newer one", "crashes", ("SnapshotWriter.close", "false", "current slot")),
     _planted(
         "a segment's last slot is that of its last batch",
         "crashes",
-        ("write_ahead_log.py", "max(segment.last_slot, last)", "last"),
+        ("WriteAheadLog.write", "replaces", "last_slot: segment.last_slot = last"),
     ),
     _planted(
         "a segment's last slot is that of its last batch, when it is read again",
         "crashes",
-        ("recovery.py", "segment.last_slot = max(segment.last_slot, header.last)", "segment.last_slot = header.last"),
+        ("Reader.follow", "replaces", "last_slot: segment.last_slot = header.last"),
     ),
-    _planted(
-        "the last segment is dropped, too",
-        "crashes",
-        (
-            "write_ahead_log.py",
-            "len(self._segments) < 2 or self._segments[0].last_slot > slot",
-            "not self._segments or self._segments[0].last_slot > slot",
-        ),
-    ),
+    _planted("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop", "false", "len")),
     _planted(
         "a doubtful slot counts as chosen",
         "rot",
-        (
-            "store.py",
-            "state.chosen, min(state.doubtful, default=state.chosen + 1) - 1, entries",
-            "state.chosen, entries",
-        ),
+        ("durable", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
     ),
-    _planted(
-        "a slot that was written again stays doubtful",
-        "rot",
-        ("recovery.py", "self.doubtful.discard(slot)", "pass"),
-    ),
-    _planted(
-        "a snapshot that is gone is not missed",
-        "rot",
-        ("store.py", "if header is None and state.segments[0].index != FIRST_INDEX:", "if False:"),
-    ),
+    _planted("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
+    _planted("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
     _planted(
         "mending drops what can be saved of a doubtful batch",
         "rot",
-        ("repair.py", "for entry in lost.saved]", "for entry in lost.saved[1:]]"),
+        ("replace_doubtful", "replaces", "encode_entry: saved = []"),
     ),
-    _planted(
-        "a torn tail is taken for rot",
-        "crashes",
-        (
-            "batches.py",
-            "(Verdict.TORN if torn else Verdict.DOUBTFUL), header",
-            "(Verdict.ROT if torn else Verdict.DOUBTFUL), header",
-        ),
-    ),
+    _planted("a torn tail is taken for rot", "crashes", ("judge", "confuses", "TORN with ROT")),
     _planted(
         "the promise of older batches is forgotten",
         "crashes",
         (
-            "write_ahead_log.py",
-            "            promised=promised,\n            chosen=chosen,",
-            "            promised=promised if not pending else (0, 0),\n            chosen=chosen,",
+            "WriteAheadLog.write",
+            "replaces",
+            (
+                "min max: first, last = min(pending, default=0), max(pending, default=0); promised = (0, 0) if "
+                "pending else promised"
+            ),
         ),
-        ("recovery.py", "self.promised = max(self.promised, header.promised)", "self.promised = header.promised"),
+        ("LogState.keep", "replaces", "promised: self.promised = header.promised"),
     ),
+    _planted("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
     _planted(
-        "the promise of a snapshot is forgotten",
-        "crashes",
-        ("store.py", "header.promised if header is not None else NO_BALLOT)", "NO_BALLOT)"),
-    ),
-    _planted(
-        "a snapshot that was damaged on its way is taken",
-        "crashes",
-        ("snapshot_file.py", "        if self._received and header != self._header:", "        if False:"),
+        "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotWriter.close", "false", "received")
     ),
     _planted(
         "rot is taken for a torn tail",
         "rot",
-        ("recovery.py", "any(stamp > wanted for", "any(stamp < 0 for"),
-        (
-            "recovery.py",
-            "return any(not (other == index and at in extent)",
-            "return any(False and not (other == index and at in extent)",
-        ),
-        ("batches.py", "Verdict.TORN if is_blank(data, position) else Verdict.ROT", "Verdict.TORN"),
+        ("was_durable", "returns", "False"),
+        ("judge", "confuses", "ROT with TORN"),
     ),
+    _planted("a doubtful batch is taken for a torn one", "rot", ("judge", "confuses", "DOUBTFUL with TORN")),
     _planted(
-        "a doubtful batch is taken for a torn one",
-        "rot",
-        ("batches.py", "(Verdict.TORN if torn else Verdict.DOUBTFUL), header", "Verdict.TORN, header"),
+        "a batch's checksum is not checked", "rot", ("read", "false", "chain"), ("read", "false", "stream HEADER_BYTES")
     ),
-    _planted(
-        "a batch's checksum is not checked",
-        "rot",
-        ("batches.py", "!= header.chain:", "!= header.chain and False:"),
-        ("batches.py", "stream[:HEADER_BYTES] != stream[-HEADER_BYTES:]", "False"),
-    ),
-    _planted(
-        "a batch's header is not checked",
-        "rot",
-        ("batches.py", "crc32(raw[: -_CRC.size]) != crc", "False"),
-        ("batches.py", "!= header.chain:", "!= header.chain and False:"),
-    ),
+    _planted("a batch's header is not checked", "rot", ("parse", "false", "crc32"), ("read", "false", "chain")),
     _planted(
         "a record's checksum and length are not checked",
         "rot",
-        ("records.py", "        if end > len(body):\n            return\n", ""),
-        ("records.py", "!= crc:", "!= crc and False:"),
+        ("decode_all", "false", "end"),
+        ("decode_all", "false", "crc32"),
     ),
-    _planted(
-        "a batch of another place or life is accepted",
-        "rot",
-        (
-            "recovery.py",
-            "return batch if place == (self._state.number + 1, self._state.chain, index) else None",
-            "return batch",
-        ),
-    ),
-    _planted(
-        "a snapshot's contents are not checked",
-        "rot",
-        (
-            "snapshot_file.py",
-            "if checksum.digest() != header.checksum:\n            file.close()",
-            "if False:\n            file.close()",
-        ),
-    ),
-    _planted(
-        "a snapshot's header is not checked",
-        "rot",
-        ("snapshot_file.py", "    if crc32(encoded) != crc:\n        return None\n", ""),
-    ),
-    _planted(
-        "the identity is not checked",
-        "rot",
-        ("identity_file.py", "len(payload) != length or crc32(payload) != crc", "len(payload) != length"),
-    ),
-    _planted(
-        "after a failed sync it goes on", "failing", ("files.py", "        self._reason = self._reason or reason\n", "")
-    ),
+    _planted("a batch of another place or life is accepted", "rot", ("Reader.wanted_batch", "true", "place")),
+    _planted("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
+    _planted("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
+    _planted("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
+    _planted("after a failed sync it goes on", "failing", ("Fuse.blow", "skips", "self reason")),
     _planted(
         "a failed sync is tried again",
         "failing",
         (
-            "write_ahead_log.py",
-            "        self._file.write_durable(self._position, sectors)\n",
-            (
-                "        try:\n            self._file.write_durable(self._position, sectors)\n"
-                "        except OSError:\n            self._file.sync()\n"
-            ),
+            "WriteAheadLog.write",
+            "replaces",
+            "write_durable: try: self._file.write_durable(self._position, sectors)\nexcept OSError: self._file.sync()",
         ),
     ),
 )
