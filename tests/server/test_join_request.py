@@ -4,15 +4,20 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from dthreading.wire.codec import encode
+from dthreading.wire.framing import frame
+from dthreading.wire.keys import Keys
+from dthreading.wire.messages import Answer, Welcome
 from replicas.daemon.entering.join_request import JoinRequest
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings import options as options_module
-from replicas.daemon.sockets.connections import Outgoing
+from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.replica import member_requests
 
@@ -90,3 +95,40 @@ def test_that_it_is_under_way_is_no_hindrance(tmp_path: Path) -> None:
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(main())
+
+
+WELCOME = Welcome("a group", 1, "", ())
+GO_AWAY = {"refused": True, "removed": True, "say": "go away"}
+
+
+@pytest.mark.parametrize("words", [[WELCOME, Answer(1, {}), Answer(2, GO_AWAY)], [Answer(2, GO_AWAY)]])
+def test_who_leaves_the_challenge_out_is_not_believed(words: list[Any], tmp_path: Path) -> None:
+    """Or whoever has taken a member's port could send a newcomer away, or into a group of his own."""
+
+    class Impostor(Connection):
+        def opened(self) -> None:
+            self.got = lambda _: None
+            self.say(b"".join(frame(encode(word)) for word in words))
+
+    async def main(listening: socket.socket) -> None:
+        loop: Any = asyncio.get_running_loop()
+        outgoing, impostors = Outgoing(loop.soon), []
+        server = loop.serve(listening, lambda: impostors.append(Impostor(outgoing, 1000)) or impostors[-1], 1)
+        address = f"127.0.0.1:{listening.getsockname()[1]}"
+        options = options_module.parse(["--join", address, "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {})
+        credentials = Credentials(Keys.of(b"s" * 32))
+        join_request = JoinRequest(
+            options, b"i", 0, "", credentials=credentials, outgoing=outgoing, loop=loop, host=Host()
+        )
+        try:
+            with pytest.raises(Exception, match="is no replica of ours"):
+                await join_request._ask(options.join[0])
+        finally:
+            server.close()
+            for impostor in impostors:
+                impostor.cut()
+            await asyncio.sleep(0)
+
+    with socket.create_server(("127.0.0.1", 0)) as listening, asyncio.Runner(loop_factory=Loop) as runner:
+        listening.setblocking(False)
+        runner.run(main(listening))
