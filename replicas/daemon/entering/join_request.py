@@ -16,21 +16,19 @@ import itertools
 import os
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire import limits
-from dthreading.wire.auth import ENCRYPT, Connector, Relayed
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
+from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
+from dthreading.wire.auth import Relayed
+from dthreading.wire.messages import Welcome
 from dthreading.wire.worries import UNKNOWN_ID
 from replicas.daemon.exits import ExitCode
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.tls_streams import Outset, binding
+from replicas.daemon.sockets.admin_connection import AdminConnection
+from replicas.daemon.sockets.connections import Outgoing
+from replicas.daemon.sockets.tls_streams import Outset
 from replicas.replica.admission import Admission
 
 if TYPE_CHECKING:
-    from dthreading.wire.identity import Identity
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
     from replicas.daemon.sockets.credentials import Credentials
@@ -45,10 +43,6 @@ PAUSE_S: Final = 0.5
 
 ANSWER_S: Final = 5.0
 """How long one replica may take from connect to answer."""
-
-
-LOOK: Final = 1
-"""The number of the first question, for what the other replica is."""
 
 DIFFERS: Final = "it does not share this replica's secret; give both the same file (--secret-file)"
 
@@ -189,23 +183,28 @@ class JoinRequest:
         identities = self._credentials.identities(server)
         identity = identities[self._tries % len(identities)]
         self._tries += 1
-        question = _Question(self, self._outgoing, identity, server)
-        outset = Outset(question, identity, server.host, relayed=server in self._relayed)
+        connection = AdminConnection(self._outgoing, identity, str(server))
+        outset = Outset(connection, identity, server.host, relayed=server in self._relayed)
         async with asyncio.timeout(ANSWER_S):
             try:
                 await self._loop.connect(server.path or (server.host, server.port), outset)
-                answer = await question.answer
+                self._check_group(await connection.welcome(), server)
+                self._check_status(await connection.ask("status"), server)
+                answer = await connection.ask("members.join", *self._question)
             except Relayed as error:
                 self._relayed.add(server)
                 raise _Trouble(str(error)) from None
+            except NotAuthenticated as error:
+                raise NotAuthenticated(DIFFERS) if error is connection.error else error from None
+            except DThreadingError as error:
+                raise _Trouble(str(error)) from None
             finally:
-                question.hang_up()
+                connection.hang_up()
         if not isinstance(answer, dict):
             raise _Trouble(f"{server} does not know how to let a replica in: is it an older version?")
         return answer
 
-    def welcomed(self, welcome: Welcome, server: Address) -> Query:
-        """A replica has welcomed us: what we ask it."""
+    def _check_group(self, welcome: Welcome, server: Address) -> None:
         if not welcome.cluster:
             raise _Trouble(
                 f"{server} is itself in no group yet, so there is nothing to join: start a group first"
@@ -217,9 +216,8 @@ class JoinRequest:
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
         self._has_met = True
-        return Query(LOOK + 1, "members.join", self._question)
 
-    def looked_at(self, about: Any, server: Address) -> None:
+    def _check_status(self, about: Any, server: Address) -> None:
         """A replica has told what it is: one that keeps its state belongs to others that do."""
         about = about if isinstance(about, dict) else {}
         ids = dict(zip(about.get("servers", ()), about.get("ids") or itertools.repeat(UNKNOWN_ID), strict=False))
@@ -252,58 +250,3 @@ class _Trouble(Exception):
 
 class _Stranger(_Trouble):
     """Nor will anything: it is another group's."""
-
-
-class _Question(Connection):
-    """One connection: the handshake, a look at whom it leads to, the question, its answer."""
-
-    __slots__ = ("_connector", "_join_request", "_question", "_server", "answer")
-
-    def __init__(
-        self, join_request: JoinRequest, outgoing: Outgoing, identity: Identity | None, server: Address
-    ) -> None:
-        super().__init__(outgoing, limits.FRAME_BYTES_MAX)
-        self._join_request = join_request
-        self._server = server
-        self._question: Query | None = None  # what is asked, once it is known whom
-        self._connector = Connector(Role.ADMIN, identity, os.urandom(16))
-        self.answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self.got = self._heard
-
-    def opened(self) -> None:
-        self.send(encode(self._connector.hello(binding(self._transport, "peername"))))
-
-    def lost(self) -> None:
-        self._fail(_Trouble(f"{self._server} ended the connection: is it a dthreading replica?"))
-
-    def broken(self, why: str) -> None:
-        self._fail(_Trouble(f"{self._server} is no replica of ours: {why}"))
-
-    def _fail(self, error: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(error)
-
-    def _heard(self, body: bytes) -> None:
-        try:
-            match decode(body):
-                case Challenge() | BoundChallenge() as challenge:
-                    self.send(encode(self._connector.challenged(challenge)))
-                case Welcome() as welcome:
-                    self._question = self._join_request.welcomed(welcome, self._server)
-                    self.send(encode(Query(LOOK, "status", ())))
-                case Answer(number=number, value=about) if number == LOOK and self._question is not None:
-                    self._join_request.looked_at(about, self._server)
-                    self.send(encode(self._question))
-                case Answer(value=value) if not self.answer.done():
-                    self.answer.set_result(value)
-                case Rejected(code=code, reason=reason) if code == ENCRYPT:
-                    self._fail(Relayed(reason))
-                case Rejected(code="not_authenticated"):
-                    self._fail(NotAuthenticated(DIFFERS))
-                case message:
-                    self._fail(_Trouble(f"{self._server} answered {message!r}"))
-        except NotAuthenticated as error:
-            self.send(encode(self._connector.parting(error)))
-            self._fail(error if isinstance(error, Relayed) else NotAuthenticated(DIFFERS))
-        except _Trouble as trouble:
-            self._fail(trouble)
