@@ -81,7 +81,7 @@ def run(options: Options) -> ExitCode:
         if options.database:
             from replicas.daemon.database.database_daemon import enter  # noqa: PLC0415 - an extra
 
-            begins, make = enter(options, storage)
+            begins, make = enter(options, storage, guards)
         else:
             begins, make = beginning(options, storage, now_ms()), EmbeddedDaemon if options.embedded else Daemon
         most = listener.raise_descriptor_limit(options.connections_max)

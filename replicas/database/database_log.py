@@ -100,6 +100,8 @@ class DatabaseLog:
         """Likewise: the replica is to write a snapshot."""
         self.verdict = ""
         """Why this replica has to be started anew. It asks nothing any more."""
+        self.is_damaged = False
+        """With the verdict: the log cannot be read behind `chosen`, and the next start would find the same."""
 
         self._address, self._leap, self._timing, self._luck = address, leap, timing, luck
         self._now_ms = self.wake_ms = self._asked_ms = now_ms
@@ -110,6 +112,7 @@ class DatabaseLog:
         self._at_chore = False
         self._cut = self._saved = slot  # the newest snapshot here, and there
         self._ending = ""  # the verdict, while the database is told
+        self._was_cut = False  # so it may know things of another database than this one
 
         self._term = 0  # while it is this replica's
         self._led = False  # nobody has led since this replica did, as far as it has seen
@@ -292,7 +295,7 @@ class DatabaseLog:
             case _, Lost():
                 self._stand_back()
                 self._read_due = not isinstance(asked, Read)  # at once, but not again and again
-                self._sign, self._doubted_ms = (), None
+                self._sign, self._doubted_ms, self._was_cut = (), None, True
             case _:
                 raise AssertionError(asked, answer)
         if self._ending and self._planned is None:
@@ -380,6 +383,9 @@ class DatabaseLog:
         if doubt >= Doubt.LOSS and not self._led and (found.leader or knows_more):
             # After the last leader, those go first who know more than the database.
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
+        elif doubt >= Doubt.LOSS and self._led and found.home != found.here:
+            # A later leader's whole term may be lost. He sees that, and goes first: nobody else knows of it.
+            stands = found.term < self.promised.round or now_ms >= self._back_ms
         else:
             # A leader's connection that is cut is there again by the next read.
             stands = self._led or found.leader in {0, self.replica} or (self._missed != 1 and now_ms >= self._back_ms)
@@ -429,7 +435,7 @@ class DatabaseLog:
         """Hands out what was read, unless it follows other entries than those here."""
         try:
             entries = _entries(batch.first, self.ballot, msgpack.unpackb(batch.entries))
-            is_sound = _chain(self.chain, entries) == batch.chain
+            is_sound = (self.chosen + len(entries), _chain(self.chain, entries)) == (batch.last, batch.chain)
         except (ValueError, TypeError):
             return False
         if is_sound:
@@ -446,6 +452,7 @@ class DatabaseLog:
 
     def _accuse(self, found: Found) -> None:
         """The log has gone on otherwise than this replica knows it, and its leader cannot know what was lost."""
+        self.is_damaged = bool(self._term) and not self._was_cut and found.snapshot <= self.chosen
         self._stand_back()
         self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
         self._ending = f"the database has lost or changed entries of the log near slot {self.chosen}"

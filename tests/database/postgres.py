@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
@@ -150,11 +153,79 @@ class Postgres:
         return int(self.primary.ask(f"SELECT count(pg_terminate_backend(pid)) {ours} AND {which}"))
 
     @contextlib.contextmanager
+    def frozen(self, *only: int) -> Iterator[None]:
+        """Connections stay and new ones are accepted, and none is answered. Or just those of these backends."""
+        assert self.primary.process is not None
+        backends = self.primary.ask("SELECT array_agg(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
+        pids = [pid for pid in (self.primary.process.pid, *backends) if not only or pid in only]
+
+        def send(number: int) -> None:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+
+        send(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            send(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def dumping(self) -> Iterator[None]:
+        """A transaction like that of pg_dump stays open."""
+        with self.primary.connect() as dump, dump.transaction():
+            dump.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            for table in ("group", "log", "snapshot", "server"):
+                dump.execute(f"SELECT FROM dthreading_{table}")
+            yield
+
+    @contextlib.contextmanager
     def holding_appends(self) -> Iterator[None]:
         """They wait, and reads do not."""
         with self.primary.connect() as connection, connection.transaction():
             connection.execute("LOCK dthreading_log IN SHARE MODE")
             yield
+
+
+class Swallower:
+    """A host that leads to the primary, until a connection says `word`: nothing of that one arrives any more."""
+
+    def __init__(self, postgres: Postgres, word: bytes | None) -> None:
+        self.word, self._primary = word, postgres.primary.data
+        self.host = self._primary.with_name("swallower")
+        self.host.mkdir()
+        self._listener = socket.create_server(f"{self.host}/.s.PGSQL.5432", family=socket.AF_UNIX)
+        self._ends = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ends.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        others: dict[socket.socket, socket.socket] = {}
+        with self._listener, contextlib.ExitStack() as stack:
+            while not self._ends.is_set():
+                for end in select.select([self._listener, *others], [], [], 0.05)[0]:
+                    if end is self._listener:
+                        near, far = map(stack.enter_context, (end.accept()[0], socket.socket(socket.AF_UNIX)))
+                        far.connect(f"{self._primary}/.s.PGSQL.5432")
+                        others |= {near: far, far: near}
+                    elif end in others and not self._passes(end, others[end]):
+                        del others[others.pop(end)]
+
+    def _passes(self, source: socket.socket, target: socket.socket) -> bool:
+        with contextlib.suppress(OSError):
+            if not (data := source.recv(1 << 16)):
+                target.shutdown(socket.SHUT_RDWR)
+            elif self.word is None or self.word not in data:
+                target.sendall(data)
+                return True
+        return False
 
 
 class Servers(Cluster):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.database.postgres import Postgres, Servers, programs
+from tests.database.postgres import Postgres, Servers, Swallower, programs
 
 pytestmark = pytest.mark.deep
 
@@ -80,6 +80,43 @@ def test_the_leader_stands_still(hasty: Servers, program: Start) -> None:
     hasty.resume(leader)
     assert holder.does("jobs.qsize()") == 6
     holder.has_lost_nothing()
+
+
+def test_the_leader_is_cut_off(postgres: Postgres, hasty: Servers, program: Start) -> None:
+    """From the database, and not from its clients."""
+    with Swallower(postgres, None) as swallower:
+        hasty.stop()
+        hasty.terms.database = f"host={swallower.host} user=postgres"
+        former, other = hasty.nodes
+        former.start()
+        holder = Holder(program, hasty)
+        hasty.terms.database = postgres.url
+        other.start()
+        swallower.word = b""
+        hasty.until(lambda: other.ask("status")["role"] == "leader")
+        holder.has_lost_nothing()
+
+
+def test_the_database_freezes(postgres: Postgres, hasty: Servers, program: Start) -> None:
+    """Servers say so, also one that starts, and can be stopped meanwhile."""
+    holder = Holder(program, hasty)
+    leader, follower = hasty.leader(), hasty.follower()
+    with postgres.frozen():
+        assert leader.stop() == 0
+        leader.start(wait=False)
+        hasty.until(lambda: "has not answered" in follower.log() and "waiting for the database" in leader.log())
+    leader.wait_ready()
+    holder.has_lost_nothing()
+
+
+@pytest.mark.parametrize("word", [b"PREPARE", b"dthreading_read\0"], ids=["while it connects", "in a question"])
+def test_a_host_that_falls_silent_is_left_for_the_next_one(postgres: Postgres, program: Start, word: bytes) -> None:
+    with (
+        Swallower(postgres, word) as swallower,
+        Servers(f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60", 1) as group,
+    ):
+        Holder(program, group).has_lost_nothing()
+        assert "has not answered" in group.logs()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGQUIT], ids=["in order", "by a crash"])
@@ -183,6 +220,27 @@ def test_the_leader_gives_back_what_the_database_lacks(
     holder.has_lost_nothing()
 
 
+def test_who_starts_after_an_old_backup_does_not_take_the_id_of_the_leader(
+    postgres: Postgres, group: Servers, program: Start
+) -> None:
+    postgres.copy("--write-recovery-conf")
+    group.stop()
+    leader, newcomer = group.nodes
+    leader.start()
+    holder = Holder(program, group)
+    replica = leader.ask("status")["replica"]
+    group.pause(leader)
+    postgres.fail_over()
+    is_past = f"SELECT now() > founded + interval '{replica} s' FROM dthreading_group"  # no restore is so fast
+    group.until(lambda: postgres.primary.ask(is_past))
+    known = postgres.primary.ask("SELECT max(id) FROM dthreading_server")
+    newcomer.start(wait=False)
+    group.until(lambda: postgres.primary.ask("SELECT max(id) FROM dthreading_server") > known)
+    assert postgres.primary.ask("SELECT max(id) FROM dthreading_server") > replica
+    group.resume(leader)
+    holder.has_lost_nothing()
+
+
 def test_a_dump_is_restored_under_connections_that_stay(postgres: Postgres, group: Servers, program: Start) -> None:
     """The leader notes that these are other tables, or the next server would take them for a copy."""
     place = ("-h", postgres.primary.data, "-U", "postgres", "-d", "postgres")
@@ -236,6 +294,36 @@ def test_the_database_goes_back_and_no_server_lives(
     assert RENEWED in hasty.logs()
 
 
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE dthreading_log SET chain = chain # 1",
+        "UPDATE dthreading_log SET entries = substr(entries, 1, 5)",
+        "DELETE FROM dthreading_log",
+    ],
+    ids=["chain", "truncated", "missing"],
+)
+def test_a_batch_is_damaged_and_no_server_lives(
+    postgres: Postgres, hasty: Servers, program: Start, damage: str
+) -> None:
+    """Each start ends with the same sentence, and what that says works."""
+    holder = Holder(program, hasty)
+    assert holder.does("jobs.qsize()") == 5
+    sound = postgres.primary.ask("SELECT max(last) FROM dthreading_log")
+    holder.puts()
+    hasty.kill()
+    postgres.primary.ask(f"{damage} WHERE first = {sound + 1}")
+    node = hasty.nodes[0]
+    for _ in range(2):
+        hasty.until(lambda: node.start(wait=False).wait() == 2)  # with 1 if a busy machine has cost it a connection
+        sentence = node.log().splitlines()[-1]
+        assert f"is damaged behind slot {sound}" in sentence
+    postgres.primary.ask(sentence.split("`")[1])
+    hasty.start()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items[:5]
+
+
 def test_a_primary_that_was_replaced_confirms_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
     """Not even a read, which writes no row: it waits for the standby that has taken its place."""
     postgres.add_standby(synchronous=True)
@@ -251,10 +339,7 @@ def test_a_primary_that_was_replaced_confirms_nothing(postgres: Postgres, group:
 
 def test_a_dump_holds_nobody_up(postgres: Postgres, group: Servers, program: Start) -> None:
     """Neither appends, nor a server that starts, nor a snapshot."""
-    with postgres.primary.connect() as dump, dump.transaction():
-        dump.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        for table in ("group", "log", "snapshot", "server"):
-            dump.execute(f"SELECT FROM dthreading_{table}")
+    with postgres.dumping():
         holder = Holder(program, group)
         group.restart()
         assert group.command("backup", group.directory / "backup").returncode == 0

@@ -7,6 +7,7 @@ import contextlib
 import random
 from collections import deque
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -262,6 +263,26 @@ def test_he_gives_it_back_to_a_backup_from_before_his_term(bench: Bench, former:
     assert all(server.state == [b"first", b"second", b"third"] for server in bench.servers)
 
 
+def test_the_leader_before_a_lost_change_of_leader_lets_the_later_one_go_first(bench: Bench) -> None:
+    """He has not heard of it, is back first, and would go on without what the other one has answered."""
+    bench.leader.stands_still = True
+    bench.lose(b"second")
+    bench.leader.stands_still, bench.follower.stands_still = False, True
+    bench.wait(400)
+    bench.follower.stands_still = False
+    assert bench.commit(b"third").state == bench.leader.state == [b"first", b"second", b"third"]
+
+
+def test_if_that_one_is_too_late_he_has_all_sessions_ended(bench: Bench) -> None:
+    bench.leader.stands_still = True
+    bench.lose(b"second")
+    bench.leader.stands_still, bench.follower.stands_still = False, True
+    bench.commit(b"other")
+    bench.follower.stands_still = False
+    bench.wait(7000)
+    assert RENEWAL in bench.leading().state
+
+
 def test_but_not_once_another_has_led_there_in_a_lower_term() -> None:
     bench = Bench(synchronous=True)
     rows = bench.database.rows
@@ -391,6 +412,45 @@ def test_a_damaged_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     bench.wait(200)
     assert bench.follower.log.verdict
     assert bench.follower.state == [b"first"]
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        {"chain": 0},
+        {"first": 1},
+        {"last": 99},
+        {"entries": b"\x91\x92\xff\xc4\x01y"},
+        {"entries": b"\x91\x92\x01\xa1y"},
+        {"entries": b"\x91\x92\x01"},
+        None,
+    ],
+    ids=["chain", "first", "last", "no kind", "no value", "truncated", "missing"],
+)
+def test_who_starts_alone_says_where_the_log_is_damaged(bench: Bench, damage: dict[str, Any] | None) -> None:
+    bench.commit(b"second")
+    bench.commit(b"third")
+    bench.kill(*bench.servers)
+    *sound, second, third = bench.database.rows.log
+    damaged = [] if damage is None else [second._replace(**damage)]
+    bench.database.rows = replace(bench.database.rows, log=(*sound, *damaged, third))
+    log = bench.start().log
+    bench.wait(2000)
+    assert (bool(log.verdict), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
+
+
+def test_who_has_lost_a_connection_does_not_call_another_log_damaged(bench: Bench) -> None:
+    """An operator would delete what is sound."""
+    rows = bench.database.rows
+    bench.commit(b"second")
+    bench.kill(bench.leader)
+    bench.follower.stands_still = bench.follower.is_cut = True
+    bench.database.rows = rows
+    bench.start()
+    bench.kill(bench.commit(b"other"))
+    bench.follower.stands_still = False
+    bench.wait(2000)
+    assert (bool(bench.follower.log.verdict), bench.follower.log.is_damaged) == (True, False)
 
 
 def test_a_server_of_another_group_leaves_the_tables_alone(bench: Bench) -> None:

@@ -12,18 +12,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from dthreading.wire.group_ids import descends
-from replicas.daemon.database import saved_states
+from dthreading.wire.keys import Key
+from replicas.daemon.database import saved_states, tables
 from replicas.daemon.database.tables import FORMAT, Tables
 from replicas.daemon.exits import CannotGoOn
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.types import Configuration
+from replicas.storage import MemoryStorage
 from tests.database.fire import DatabaseFire
-from tests.database.postgres import Postgres, Servers
+from tests.database.postgres import Postgres, Servers, Swallower
 from tests.server.cluster import ROOT, Cluster
 
 Start = Callable[..., Any]
@@ -178,10 +181,47 @@ def test_a_copy_for_tests_is_a_group_of_its_own(postgres: Postgres, program: Sta
         first.stop()
         postgres.primary.ask("CREATE DATABASE copy TEMPLATE locks")
         first.start()
+        with psycopg.connect(f"{postgres.url} dbname=copy") as copy:
+            copy.execute("UPDATE dthreading_group SET secret = ''")
         with Servers(f"{postgres.url} dbname=copy", 1) as second:
             assert program(second)("[lock.acquire(), drain()]") == [True, [1]]
             assert descends(*(group.leader().ask("status")["cluster"] for group in (second, first)))
         assert does("[lock.release(), drain()]") == [None, [1]]
+
+
+@pytest.mark.deep
+def test_no_step_waits_for_ever(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those of a start are tried again at the next host; a restore ends with a sentence."""
+    said: list[str] = []
+    monkeypatch.setattr(tables, "SILENCE_S", 1)
+    monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
+    with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
+        url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
+        machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
+        with pytest.raises(CannotGoOn, match="has not answered within 1 s"):
+            saved_states.restore(url, machine, "former", 0)
+        for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
+            swallower.word = word
+            said.clear()
+            assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
+            assert "waiting for the database: it has not answered within 1 s" in said
+
+
+@pytest.mark.deep
+def test_a_server_without_the_secret_of_the_group_is_refused(postgres: Postgres, tmp_path: Path) -> None:
+    """Also while no other runs. It can be changed as docs/security.md says, and replaced as the refusal says."""
+    with Servers(postgres.url, 1) as group:
+        assert "lacks the secret of the group" in refusal(postgres.url, tmp_path)
+        old, new = group.secret, bytes(range(32))
+        for secrets in ((old, new), (new, old), (new,)):
+            group.secret_file.write_text("".join(f"{secret.hex()}\n" for secret in secrets))
+            noted = f"SELECT secret = '{Key.of(secrets[0]).group}' FROM dthreading_group"
+            group.until(lambda: postgres.primary.ask(noted))
+        group.restart()
+    (tmp_path / "secret").write_text(old.hex())
+    postgres.primary.ask(refusal(postgres.url, tmp_path).split("`")[1])
+    with Servers(postgres.url, 1) as group:
+        assert group.leader()
 
 
 # --- commands

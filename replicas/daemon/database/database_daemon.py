@@ -11,7 +11,7 @@ import psycopg
 
 from replicas.daemon.database import saved_states
 from replicas.daemon.database.postgres_link import Link
-from replicas.daemon.database.tables import Tables, reason
+from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.log_output import log
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from replicas.daemon.settings.options import Options
+    from replicas.daemon.sockets.credentials import Credentials
     from replicas.machine.core import Machine
     from replicas.storage import SnapshotHeader, Storage
 
@@ -37,13 +38,19 @@ LOOK_S: Final = 0.25
 """How often that is looked at."""
 
 
-def enter(options: Options, storage: Storage | MemoryStorage) -> tuple[Admission, Callable[..., Daemon]]:
+def enter(
+    options: Options, storage: Storage | MemoryStorage, credentials: Credentials
+) -> tuple[Admission, Callable[..., Daemon]]:
     """Who this replica is, and what makes its daemon. See `saved_states.enter`."""
     assert isinstance(storage, MemoryStorage)
     tables = Tables(options.database)
-    replica = saved_states.enter(tables, storage, str(options.address))
+    replica = saved_states.enter(tables, storage, str(options.address), _secret_names(credentials))
     assert storage.snapshot is not None
     return Admission(replica, storage.snapshot.configuration, ()), functools.partial(DatabaseDaemon, tables)
+
+
+def _secret_names(credentials: Credentials) -> list[str]:
+    return [] if credentials.keys is None else [key.group for key in credentials.keys.all]
 
 
 class DatabaseDaemon(Daemon):
@@ -74,6 +81,7 @@ class DatabaseDaemon(Daemon):
         self._trouble = ""
         self._found: Found | None = None
         self._given_back = self._renewed = 0
+        self._noted: tuple[int, str] | None = None  # in which term the database was told of which secret
 
     def consensus(self, admission: Admission) -> DatabaseLog:
         del admission
@@ -109,7 +117,16 @@ class DatabaseDaemon(Daemon):
         order = self._order
         if self._failed or self.core is None:
             return
-        if order.verdict:
+        if order.verdict and order.is_damaged:
+            sentence = (
+                f"the log in {self._tables.name} is damaged behind slot {order.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
+                " missing or was changed. A server that still runs mends that. If none does, restore a backup, or give"
+                f" up the slots from {order.chosen + 1} to {order.told}, which ends all sessions: `DELETE FROM"
+                f" dthreading_log WHERE last > {order.chosen}; UPDATE dthreading_group SET system = 'restored',"
+                " leader = 0`"
+            )
+            self._refused(CannotGoOn(ExitCode.REFUSED, sentence))
+        elif order.verdict:
             self._refused(CannotGoOn(ExitCode.FAILED, f"{order.verdict}: start this replica again"))
         self._ask()
         if order.wants_cut:
@@ -150,7 +167,29 @@ class DatabaseDaemon(Daemon):
     def _look(self) -> None:
         if not self._failed:
             self._link.look(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
+            self._note_secret()
             self._loop.call_later(LOOK_S, self._look)
+
+    def _note_secret(self) -> None:
+        """When its file has changed, and in each term: a failover may have lost the note."""
+        noted = self._order.ballot.round, "".join(_secret_names(self.clients.credentials)[:1])
+        if not self._order.ready or noted == self._noted:
+            return
+
+        def note() -> bool:
+            try:
+                self._tables.note_secret(*noted)
+            except (psycopg.Error, CannotGoOn) as error:
+                log.info("the database was not told which secret the group has: %s", reason(error))
+                return False
+            return True
+
+        def done(is_noted: bool) -> None:
+            if not is_noted:
+                self._loop.call_later(SILENCE_S, setattr, self, "_noted", None)
+
+        self._noted = noted
+        self.snapshots.beside(note, done)
 
     def _refused(self, error: CannotGoOn) -> None:
         self.clients.move_on("this replica is stopping")

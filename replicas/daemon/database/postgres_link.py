@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import psycopg
 from psycopg import pq
 
-from replicas.daemon.database.tables import Connection, home_of, reason
+from replicas.daemon.database.tables import Connection, reason
 from replicas.daemon.exits import CannotGoOn
 from replicas.database.requests import (
     Answer,
@@ -61,7 +61,7 @@ class Link:
         self,
         loop: Loop,
         replica: int,
-        connect: Callable[[], Connection],
+        connect: Callable[[], tuple[Connection, Home]],
         heard: Callable[[Answer], None],
         refused: Callable[[CannotGoOn], None],
     ) -> None:
@@ -96,6 +96,7 @@ class Link:
             and self._question is not None
             and self._loop.time() > self.asked_s + patience_s
         ):
+            self._connection.fell_silent()
             self._break(f"it has not answered within {patience_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
@@ -116,8 +117,7 @@ class Link:
                 former.cancel_safe(timeout=CANCEL_S)
         with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
             try:
-                connection = self._connect()
-                self._loop.call_soon_threadsafe(self._connected, connection, home_of(connection))
+                self._loop.call_soon_threadsafe(self._connected, *self._connect())
             except psycopg.Error as error:
                 self._loop.call_soon_threadsafe(self._break, reason(error))
             except CannotGoOn as error:

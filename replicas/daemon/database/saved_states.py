@@ -36,7 +36,7 @@ _HOPELESS: Final = re.compile(r"authentication failed|no password|pg_hba|does no
 T = TypeVar("T")
 
 
-def enter(tables: Tables, storage: MemoryStorage, address: str) -> int:
+def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: list[str]) -> int:
     """Puts the group's snapshot into `storage`, after making a group if there is none. The id of this replica.
 
     Raises:
@@ -55,6 +55,13 @@ def enter(tables: Tables, storage: MemoryStorage, address: str) -> int:
             "whoever stands between here and %s can do all in the group: ask for sslmode=verify-full", tables.name
         )
     _patiently(lambda: load(tables, storage))
+    if secret_names and _patiently(lambda: tables.claim_secret(secret_names[0])) not in secret_names:
+        raise CannotGoOn(
+            ExitCode.REFUSED,
+            f"this server lacks the secret of the group in {tables.name}, and would turn its programs away: give it"  # noqa: S608 - a sentence
+            " the secret file of the others (--secret-file). If the group is to have a new secret, stop its servers"
+            " and run `UPDATE dthreading_group SET secret = ''` there",
+        )
     return _patiently(lambda: tables.enter(address))
 
 
@@ -77,7 +84,8 @@ def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
         writer.write(contents)
         return writer.finish()
     except SnapshotDamaged as error:
-        raise CannotGoOn(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error}") from None
+        way_out = "Restore a backup of the database, or one of the group into an empty schema (--restore)."
+        raise CannotGoOn(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error} {way_out}") from None
 
 
 def save(tables: Tables, storage: MemoryStorage, replica: int, chore: Save) -> SnapshotHeader | None:

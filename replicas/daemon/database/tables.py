@@ -8,7 +8,8 @@ from __future__ import annotations
 import contextlib
 import re
 import secrets
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Generator, Iterator
 from typing import Any, Final
 
 import psycopg
@@ -20,9 +21,7 @@ from replicas.database.requests import Doubt, Home
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.storage import SnapshotHeader
 
-__all__ = ["SCHEMA", "Connection", "Tables", "home_of", "reason"]
-
-Connection = psycopg.Connection[tuple[Any, ...]]
+__all__ = ["SCHEMA", "Connection", "Tables", "reason"]
 
 FORMAT: Final = 1
 """Of the tables. A server that does not know theirs leaves them alone."""
@@ -33,11 +32,16 @@ OLDEST_POSTGRESQL: Final = 14
 PART_BYTES: Final = 4 * 1024 * 1024
 """Of a snapshot in one row: a value ends at 1 GB, and is held in memory several times over on its way."""
 
+SILENCE_S: Final = 10
+"""A blocking statement is given up when no byte has moved for so long. TCP does not notice a database that freezes."""
+
 SCHEMA: Final = f"""\
 CREATE TABLE dthreading_group (
     one boolean PRIMARY KEY DEFAULT true CHECK (one),
     format integer NOT NULL DEFAULT {FORMAT},
     id text NOT NULL,
+    founded timestamptz NOT NULL DEFAULT now(),
+    secret text NOT NULL DEFAULT '',
     term bigint NOT NULL,
     leader integer NOT NULL DEFAULT 0,
     doubt integer NOT NULL DEFAULT 0,
@@ -76,7 +80,8 @@ SETTINGS: Final = {
     "default_transaction_isolation": "read committed",
     # We look at the clock ourselves.
     "statement_timeout": "0",
-    "lock_timeout": "0",
+    # But a backend that waits for a lock would not see that we have given up: each try would leave one behind.
+    "lock_timeout": f"{SILENCE_S // 2}s",
     # Each server reads several times a second: one that stands still, or whose host is gone, is no member for long.
     "idle_session_timeout": "30s",
     # The log's statements have one good plan, which must not depend on how short the log was when it was made.
@@ -143,12 +148,38 @@ STATEMENTS: Final = {
 """The questions of `replicas.database.requests`: each is one statement, and so one transaction."""
 
 
+class Connection(psycopg.Connection[tuple[Any, ...]]):
+    """One on which nothing blocks for ever: see `SILENCE_S`."""
+
+    fell_silent: Callable[[], None]
+
+    def wait(self, gen: Generator[Any, Any, Any], *arguments: Any, **options: Any) -> Any:
+        """All that blocks goes through here; `gen` is told several times a second whether the socket is ready."""
+
+        def watched() -> Generator[Any, Any, Any]:
+            try:
+                wish, moved_s = next(gen), time.monotonic()
+                while (ready := (yield wish)) or time.monotonic() < moved_s + SILENCE_S:
+                    wish = gen.send(ready)
+                    moved_s = time.monotonic() if ready else moved_s
+            except StopIteration as end:
+                return end.value
+            raise TimeoutError
+
+        try:
+            return super().wait(watched(), *arguments, **options)
+        except TimeoutError:
+            self.close()
+            self.fell_silent()
+            raise psycopg.OperationalError(f"it has not answered within {SILENCE_S} s") from None
+
+
 def reason(error: Exception) -> str:
     """What libpq says, in one line."""
     return " ".join(str(error).split())
 
 
-def home_of(connection: Connection) -> Home:
+def _home_of(connection: Connection) -> Home:
     """Which database answers there. Where a service does not tell, each start of it counts as a failover."""
     # Tables that were made of a dump, or copied with their database, have other numbers.
     table = "'dthreading_group'::regclass::oid"
@@ -194,11 +225,19 @@ class Tables:
         self.is_exposed = False
         """Whether it is on another machine, which has not had to prove that it is the one that was meant."""
 
+    def _rotate_hosts(self) -> None:
+        """The first is tried last from now on: one that lets us in and then says nothing would be taken each time."""
+        lists = {
+            key: self._parameters[key].split(",") for key in self._parameters.keys() & {"host", "hostaddr", "port"}
+        }
+        self._parameters = self._parameters | {key: ",".join([*rest, first]) for key, (first, *rest) in lists.items()}
+
     def _connect(self) -> Connection:
         try:
-            connection = psycopg.connect(autocommit=True, prepare_threshold=None, **self._parameters)
+            connection = Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
         except UnicodeError as error:
             raise CannotGoOn(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
+        connection.fell_silent = self._rotate_hosts
         with _closing_on_error(connection):
             info = connection.info
             self.name = f"{info.dbname} at {info.host}:{info.port}"
@@ -236,15 +275,32 @@ class Tables:
             statement = """
                 INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
                 VALUES (%s, %s, %s, %s, %s, %s, %s) ON CONFLICT DO NOTHING"""
-            is_new = bool(connection.execute(statement, (*group, *home_of(connection))).rowcount)
+            is_new = bool(connection.execute(statement, (*group, *_home_of(connection))).rowcount)
             if not is_new:
                 connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
             return is_new
 
+    def claim_secret(self, name: str) -> str:
+        """The name of the group's secret, which is this one if it has had none. See `Key.group`."""
+        with self._connect() as connection:
+            connection.execute("UPDATE dthreading_group SET secret = %s WHERE secret = ''", (name,))
+            return "".join(_row(connection, "SELECT secret FROM dthreading_group"))
+
+    def note_secret(self, term: int, name: str) -> None:
+        """The leader's secret is the group's."""
+        with self._connect() as connection:
+            statement = "UPDATE dthreading_group SET secret = %s WHERE term = %s AND secret <> %s"
+            connection.execute(statement, (name, term, name))
+
     def enter(self, address: str) -> int:
-        """An id above all others. Those who have gone are forgotten; one that comes back says so anew."""
+        """An id above all others. Those who have gone are forgotten; one that comes back says so anew.
+
+        Ids keep up with the group's age in seconds, so they are above those, too, that a backup does not know of.
+        """
         statement = """
-            INSERT INTO dthreading_server SELECT coalesce(max(id), 0) + 1, %s, %s, %s, pg_backend_pid()
+            INSERT INTO dthreading_server SELECT greatest(max(id), (
+                SELECT floor(extract(epoch FROM now() - founded)) FROM dthreading_group
+            ), 0) + 1, %s, %s, %s, pg_backend_pid()
             FROM dthreading_server ON CONFLICT DO NOTHING RETURNING id"""
         with self._connect() as connection:
             while not (row := _row(connection, statement, self._process, address, MACHINE_VERSION)):
@@ -252,7 +308,7 @@ class Tables:
             connection.execute(f"DELETE FROM dthreading_server s WHERE id < %s AND NOT EXISTS ({_CONNECTED})", row)
             return int(row[0])
 
-    def connect_log(self, replica: int, address: str) -> Connection:
+    def connect_log(self, replica: int, address: str) -> tuple[Connection, Home]:
         """The connection for `STATEMENTS`, by which the others see that this replica is there."""
         statement = """
             INSERT INTO dthreading_server AS s VALUES (%s, %s, %s, %s, pg_backend_pid())
@@ -262,12 +318,14 @@ class Tables:
             if not connection.execute(statement, (replica, self._process, address, MACHINE_VERSION)).rowcount:
                 sentence = f"the database has forgotten replica {replica}, and has given its id to another one"
                 raise CannotGoOn(ExitCode.FAILED, f"{sentence}: start this one again")
-            connection.execute("SET synchronous_commit = on; SET plan_cache_mode = force_generic_plan")
+            connection.execute(
+                "SET synchronous_commit = on; SET lock_timeout = 0; SET plan_cache_mode = force_generic_plan"
+            )
             with contextlib.suppress(psycopg.errors.InvalidParameterValue):  # not on all systems
                 connection.execute("SET client_connection_check_interval = '1s'")
             for name, text in STATEMENTS.items():
                 connection.execute(f"PREPARE dthreading_{name} AS {text}")
-        return connection
+            return connection, _home_of(connection)
 
     # --- snapshots
 
@@ -292,13 +350,13 @@ class Tables:
             doubt = int(Doubt.NONE if renews else max(Doubt))
             values = header.configuration.cluster, name, header.slot, header.chain, doubt, term, replica, header.slot
             is_saved = bool(connection.execute(statement, values).rowcount)
-            if is_saved:
-                # The log since the one before stays: followers are a moment behind, and need no snapshot for that.
-                connection.execute("DELETE FROM dthreading_log WHERE last <= %s", before)
             statement = """
                 DELETE FROM dthreading_snapshot USING dthreading_group
                 WHERE name <> snapshot AND (name = %s OR term = %s AND leader = %s)"""
             connection.execute(statement, (name, term, replica))
+            if is_saved:
+                # The log since the one before stays: followers are a moment behind, and need no snapshot for that.
+                connection.execute("DELETE FROM dthreading_log WHERE last <= %s", before)
             return is_saved
 
 
