@@ -9,9 +9,12 @@ from __future__ import annotations
 import argparse
 import contextlib
 import random
+import resource
+import shutil
 import signal
 import sys
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,12 +25,14 @@ from tests.database.postgres import Postgres, Servers
 from tests.nemesis.fire import LEASE_S, Fire
 
 OF_SERVERS = ("kill-leader", "kill-random", "pause")
+OF_THE_DATABASE = ("cut", "cut-off", "late", "freeze", "restart", "dump")
+OF_STANDBYS = ("synchronous", "standby-down", "two-primaries", "asynchronous", "backup")
 
 
 class Faults(Striker):
     """One after the other. Each leaves a leader, and no standby."""
 
-    KINDS: ClassVar = (*OF_SERVERS, "stop", "kill-all", "cut", "late", "restart", "synchronous", "asynchronous")
+    KINDS: ClassVar = (*OF_SERVERS, "stop", "kill-all", *OF_THE_DATABASE, *OF_STANDBYS)
 
     def __init__(self, postgres: Postgres, servers: Servers, *kinds: str, seed: int) -> None:
         super().__init__(*kinds, every=LEASE_S / 2, lasts=2 * LEASE_S, seed=seed)
@@ -57,6 +62,18 @@ class Faults(Striker):
                 servers.start()
             case "cut":
                 yield f"{postgres.cut(luck.choice(('true', 'random() < 0.5')))} connections are cut"
+            case "cut-off":
+                backend = postgres.primary.ask(
+                    "SELECT backend FROM dthreading_server s, dthreading_group WHERE s.id = leader"
+                )
+                with postgres.frozen(backend):
+                    yield "the leader hears nothing of the database"
+            case "freeze":
+                with postgres.frozen():
+                    yield "the database freezes"
+            case "dump":
+                with postgres.dumping():
+                    yield "a dump is made"
             case "late":
                 with postgres.holding_appends():
                     yield "appends wait"
@@ -64,17 +81,36 @@ class Faults(Striker):
                 postgres.primary.stop(luck.choice((signal.SIGINT, signal.SIGQUIT)))
                 yield "the database is away"
                 postgres.primary.start()
+            case _:
+                yield from self._of_standbys(kind)
+
+    def _of_standbys(self, kind: str) -> Iterator[str]:
+        postgres, servers = self._postgres, self._servers
+        match kind:
             case "synchronous":
                 postgres.add_standby(synchronous=True)
                 yield "a synchronous standby is to take over, and the leader to die"
                 servers.kill(servers.leader())
                 postgres.fail_over()
                 servers.start()
+            case "standby-down":
+                postgres.add_standby(synchronous=True)
+                postgres.standby.stop()
+                yield "the synchronous standby is down"
+                postgres.primary.set("synchronous_standby_names", "")
+            case "two-primaries":
+                postgres.add_standby(synchronous=True)
+                postgres.standby.promote()
+                yield "the synchronous standby is promoted beside its primary"
+                postgres.fail_over()
             case _:
-                postgres.add_standby(synchronous=False)
-                postgres.standby.stop(signal.SIGINT)
                 term = postgres.primary.ask("SELECT term FROM dthreading_group")
-                yield "an asynchronous standby lags, and is to take over"
+                if kind == "backup":
+                    postgres.copy()
+                else:
+                    postgres.add_standby(synchronous=False)
+                    postgres.standby.stop(signal.SIGINT)
+                yield f"the database is to go back to this moment ({kind})"
                 if term == postgres.primary.ask("SELECT term FROM dthreading_group"):  # else sessions would end
                     postgres.fail_over()
 
@@ -105,12 +141,20 @@ def main() -> int:
     found, left, seed = 0, chosen.minutes, chosen.seed
     while left > 0:
         folder = Path(tempfile.mkdtemp(prefix="fire-database-"))
+        began_s = time.process_time()
         with Postgres() as postgres:
             fire = DatabaseFire(postgres, folder, tuple(chosen.kind or Faults.KINDS), seed)
             judgement = fire.run(60 * min(left, chosen.round))
-        given_back = fire.group.logs().count("has it back")
-        print(f"{judgement} (seed {seed})\n    {dict(fire.faults.kinds)}; {given_back} times given back; {folder}")
-        print(*judgement.faults, sep="\n", end="", flush=True)
+        given_back, renewed = map(fire.group.logs().count, ("has it back", "all sessions have ended"))
+        if renewed:
+            judgement.faults.append(f"all sessions were ended {renewed} times\n{fire.story}")
+        cpu_s, peak_mb = time.process_time() - began_s, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
+        print(f"{judgement} (seed {seed})\n    {dict(fire.faults.kinds)}; {given_back} times given back")
+        print(f"    {cpu_s:.0f} s of CPU to strike and judge, {peak_mb} MB at most so far", flush=True)
+        if judgement.faults or judgement.undecided:
+            print(*judgement.faults, f"all is in {folder}", sep="\n", flush=True)
+        else:
+            shutil.rmtree(folder)
         found, left, seed = found + len(judgement.faults), left - chosen.round, seed + 1
     return 1 if found else 0
 
