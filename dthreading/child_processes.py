@@ -19,7 +19,7 @@ PREFIX: Final = "DTHREADING_"
 """How all our variables begin."""
 
 
-class _Luggage:
+class _Inheritance:
     """Stands in what every process of `multiprocessing` hands down to its children, and is unpacked there before their
     arguments are.
     """
@@ -29,16 +29,16 @@ class _Luggage:
         return _unpack, (projects.program(), settings)
 
 
-def _unpack(program: str, settings: dict[str, str]) -> _Luggage:
+def _unpack(program: str, settings: dict[str, str]) -> _Inheritance:
     for name in [name for name in os.environ if name.startswith(PREFIX) and name not in settings]:
         del os.environ[name]
     os.environ.update(settings)
     projects.inherit(program)
-    return _Luggage()
+    return _Inheritance()
 
 
 def tell() -> None:
     """The children of this process are told from now on, if it may have any."""
     process = sys.modules.get("multiprocessing.process")
     if process is not None:
-        process.current_process()._config.setdefault("dthreading", _Luggage())  # noqa: SLF001 - there is no other way
+        process.current_process()._config.setdefault("dthreading", _Inheritance())  # noqa: SLF001 - there is no other way

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.output import complain, print_json, say
+from dthreading.commands.printing import complain, print_json, say
 from dthreading.commands.questions import ask_all, in_order, settings_of, tell_silent, warn_of_age, why_not
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
-from dthreading.wire.backup_format import Checking
+from dthreading.wire.backup_format import BackupChecker
 from dthreading.wire.platforms import BINARY
 from dthreading.wire.private_files import give
 
@@ -86,7 +86,7 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
         if time.monotonic() > until:
             raise GroupUnreachable(f"it has not written its snapshot within {PATIENCE_S:g} s")
         time.sleep(AGAIN_S)
-    checking = Checking()
+    checking = BackupChecker()
     aside = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:
         with _writing():

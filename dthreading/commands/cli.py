@@ -27,7 +27,7 @@ from dthreading.commands import (
     up,
     why,
 )
-from dthreading.commands.output import complain
+from dthreading.commands.printing import complain
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.completion import add_completion
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
-from dthreading.commands.output import print_json, say, who
+from dthreading.commands.printing import print_json, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.project_root import project_of
 

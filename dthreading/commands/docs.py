@@ -7,7 +7,7 @@ import argparse
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.output import complain, nearest, print_json, print_table, say
+from dthreading.commands.printing import complain, nearest, print_json, print_table, say
 
 __all__ = ["add_parser"]
 

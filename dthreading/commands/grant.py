@@ -13,7 +13,7 @@ import sys
 import time
 from typing import Any
 
-from dthreading.commands.output import complain, say
+from dthreading.commands.printing import complain, say
 from dthreading.commands.questions import settings_of
 from dthreading.connection.client_credentials import read_key
 from dthreading.errors import NotAuthenticated, ProtocolError

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import dthreading
 from dthreading import config, projects
-from dthreading.commands.output import complain
+from dthreading.commands.printing import complain
 from dthreading.commands.questions import settings_of
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone

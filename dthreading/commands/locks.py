@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from dthreading.commands.lookup import look, meant
-from dthreading.commands.output import complain, harmless, print_json, print_table, say, who
+from dthreading.commands.printing import complain, harmless, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.listing import by_urgency, state_of

@@ -8,7 +8,7 @@ import os
 import socket
 from typing import Any
 
-from dthreading.commands.output import complain, harmless, nearest
+from dthreading.commands.printing import complain, harmless, nearest
 from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
 from dthreading.config import Settings
 from dthreading.projects import shown

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from dthreading.commands.output import complain, print_json, print_table, say
+from dthreading.commands.printing import complain, print_json, print_table, say
 from dthreading.commands.questions import Refusal, ask_all, ask_one, failure, is_same, settings_of
 from dthreading.commands.zones import crowded
 from dthreading.config import Settings

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.output import complain, nearest, print_json, print_table, say
+from dthreading.commands.printing import complain, nearest, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError

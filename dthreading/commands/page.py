@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.commands.lookup import refuse
-from dthreading.commands.output import complain, harmless, say
+from dthreading.commands.printing import complain, harmless, say
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
 
 if TYPE_CHECKING:

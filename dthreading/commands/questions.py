@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from dthreading import config
-from dthreading.commands.output import complain
+from dthreading.commands.printing import complain
 from dthreading.config import Settings
 from dthreading.connection import admin_client, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable

@@ -7,7 +7,7 @@ import argparse
 from typing import Any, Final
 
 from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
-from dthreading.commands.output import harmless, print_json, say, who
+from dthreading.commands.printing import harmless, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings
 from dthreading.kinds import Family, kinds_of

@@ -7,7 +7,7 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from dthreading.commands.output import complain, say
+from dthreading.commands.printing import complain, say
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.keys import default_secret_path, make_keys
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dthreading.commands.output import complain, lasting, print_json, print_table, say
+from dthreading.commands.printing import complain, lasting, print_json, print_table, say
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 

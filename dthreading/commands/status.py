@@ -8,7 +8,7 @@ import time
 from typing import Any, Final
 
 from dthreading.commands.diagnosis import ids_of, is_stray, worries
-from dthreading.commands.output import complain, harmless, print_json, print_table, say
+from dthreading.commands.printing import complain, harmless, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.commands.zones import crowded
 from dthreading.connection import resolve

@@ -15,7 +15,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.commands.lookup import described
-from dthreading.commands.output import complain, cut, harmless, lasting, print_json, say, table_of, who
+from dthreading.commands.printing import complain, cut, harmless, lasting, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
 from dthreading.projects import shown
 from dthreading.wire.deadlocks import in_words

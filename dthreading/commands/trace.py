@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dthreading.commands.lookup import described, refuse
-from dthreading.commands.output import complain, harmless, print_json, say
+from dthreading.commands.printing import complain, harmless, print_json, say
 from dthreading.commands.questions import failure, why_not
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dthreading.commands import trace
 from dthreading.commands.lookup import add_name, described, find_one, refuse
-from dthreading.commands.output import harmless, print_json, say, who
+from dthreading.commands.printing import harmless, print_json, say, who
 from dthreading.commands.questions import ask_one, settings_of
 from dthreading.config import Settings
 from dthreading.wire.deadlocks import ShownDeadlock, in_words

@@ -62,7 +62,7 @@ def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> An
         try:
             return ask_server(settings, server, question, arguments)
         except (OSError, DThreadingError) as error:
-            if isinstance(error, _Elsewhere) and error.leader and error.leader not in servers[:at]:
+            if isinstance(error, _NotLeader) and error.leader and error.leader not in servers[:at]:
                 servers.insert(at, error.leader)
             if not isinstance(trouble, FINAL):  # another program may have the port of one
                 trouble = error
@@ -154,12 +154,16 @@ def _reach_there(settings: Settings, endpoint: Endpoint, speak: Callable[[Endpoi
 @contextlib.contextmanager
 def _talk(
     endpoint: Endpoint, identity: Identity | None, role: Role, timeout_s: float
-) -> Iterator[tuple[_Talk, Welcome]]:
+) -> Iterator[tuple[_Connection, Welcome]]:
     """A connection on which the handshake is done."""
     with socket.socket(endpoint.family, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout_s)
         connect(connection, endpoint.address)
-        talk = _SecureTalk(connection, endpoint, identity) if endpoint.encrypted else _Talk(connection, endpoint)
+        talk = (
+            _SecureConnection(connection, endpoint, identity)
+            if endpoint.encrypted
+            else _Connection(connection, endpoint)
+        )
         connector = Connector(role, identity, os.urandom(16))
         talk.say(connector.hello(talk.binding))
         challenge = talk.hear_challenge()
@@ -171,7 +175,7 @@ def _talk(
         yield talk, talk.hear(Welcome)
 
 
-class _Elsewhere(ConnectionError):
+class _NotLeader(ConnectionError):
     """Only the leader can answer, and this replica cannot pass the question on: a database keeps their log."""
 
     def __init__(self, server: str, leader: str) -> None:
@@ -179,7 +183,7 @@ class _Elsewhere(ConnectionError):
         self.leader = leader
 
 
-class _Talk:
+class _Connection:
     """Messages over a blocking socket."""
 
     def __init__(self, connection: socket.socket, endpoint: Endpoint) -> None:
@@ -218,7 +222,7 @@ class _Talk:
         if isinstance(message, Rejected):
             raise refusal(message, self._name)
         if isinstance(message, Leader):
-            raise _Elsewhere(self._name, message.address)
+            raise _NotLeader(self._name, message.address)
         return message
 
     def _next(self) -> Message:
@@ -236,7 +240,7 @@ class _Talk:
         return data
 
 
-class _SecureTalk(_Talk):
+class _SecureConnection(_Connection):
     """The same, encrypted."""
 
     def __init__(self, connection: socket.socket, endpoint: Endpoint, identity: Identity | None) -> None:

@@ -35,7 +35,7 @@ def complain() -> None:
         threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), threading.current_thread())))
 
 
-class _Teller:
+class _Worker:
     """Runs what it is given, in order, in a thread that ends when there is nothing more."""
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class _Teller:
             begun = bool(self._untold) and self._running.acquire(blocking=False)  # something may have come since
 
 
-_teller = _Teller()
+_teller = _Worker()
 _silent: Final[set[int]] = set()
 """Threads that leave the telling to another."""
 
@@ -176,7 +176,7 @@ logger: Final = _Logger()
 def _begin_anew() -> None:
     """In a forked child, which has one thread."""
     global _teller  # noqa: PLW0603 - the former one's thread is the parent's
-    _teller = _Teller()
+    _teller = _Worker()
     _silent.clear()
 
 

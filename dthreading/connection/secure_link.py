@@ -31,7 +31,7 @@ STUCK_S: Final = 1.0
 """A thread that has the TLS object for so long will not come back to it: see `dialer`."""
 
 
-class _Opener(FrameDecoder):
+class _Decrypter(FrameDecoder):
     """Opens what came, and takes the frames out."""
 
     def __init__(self, opened: Callable[[bytes | bytearray | memoryview], bytes], body_bytes_max: int) -> None:
@@ -56,7 +56,7 @@ class SecureLink(Link):
         self._channel = tls_channel.dial(identity, endpoint.host)  # first: its files may be missing
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
-        self._decoder = _Opener(self._open, HANDSHAKE_FRAME_BYTES_MAX)
+        self._decoder = _Decrypter(self._open, HANDSHAKE_FRAME_BYTES_MAX)
         self._greeted = False
 
     # --- any thread

@@ -69,7 +69,7 @@ def bare(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
         typed: a library reads the annotations of its attributes, so they stay, as texts.
 
     """
-    return _Baring(names, typed).visit(statement)
+    return _Stripper(names, typed).visit(statement)
 
 
 def _made_in(statement: ast.AST) -> frozenset[str]:
@@ -87,7 +87,7 @@ def is_own(module: Any, names: dict[str, Any]) -> bool:
     return not is_installed or package == str(names.get("__name__")).partition(".")[0]
 
 
-class _Baring(ast.NodeTransformer):
+class _Stripper(ast.NodeTransformer):
     def __init__(self, names: dict[str, Any], typed: bool) -> None:
         self._names, self._typed = names, typed
         self._made: frozenset[str] = frozenset()

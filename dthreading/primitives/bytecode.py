@@ -159,7 +159,7 @@ def _loaded_name(code: CodeType, unit: int) -> str:
 # --- loops ---------------------------------------------------------------------------------------------------------
 
 
-class _Turn(NamedTuple):
+class _Jump(NamedTuple):
     """An instruction that may go on elsewhere than at the next one."""
 
     position: int
@@ -202,7 +202,7 @@ def inside_loop(code: CodeType, offset: int) -> bool:
 
 
 @_of_last_code
-def _turns(code: CodeType) -> Iterator[_Turn]:
+def _turns(code: CodeType) -> Iterator[_Jump]:
     instructions = code.co_code
     extended = 0
     for position in range(0, len(instructions), 2):
@@ -213,9 +213,9 @@ def _turns(code: CodeType) -> Iterator[_Turn]:
             while following < len(instructions) and instructions[following] == _CACHE:
                 following += 2
             target = following + (-2 if operation in _BACKWARD_JUMPS else 2) * argument
-            yield _Turn(position, target, operation in _LAST)
+            yield _Jump(position, target, operation in _LAST)
         elif operation in _LAST:
-            yield _Turn(position, -1, is_last=True)
+            yield _Jump(position, -1, is_last=True)
 
 
 @_of_last_code

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["Backup", "Checking", "sealed"]
+__all__ = ["Backup", "BackupChecker", "sealed"]
 
 _KIND: Final = b"dthreading backup "
 _HEAD: Final = _KIND + b"1\n"
@@ -27,7 +27,7 @@ PART_BYTES: Final = 1024 * 1024
 """So much is read at once, or sent in one answer: a sixteenth of the largest frame."""
 
 
-class Checking:
+class BackupChecker:
     """Sees a backup pass, however it is cut into parts."""
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class Backup(NamedTuple):
             ProtocolError: it is no backup, or not as it was written; says which.
 
         """
-        checking = Checking()
+        checking = BackupChecker()
         with path.open("rb") as file:
             head = file.read(len(_HEAD))
             if head != _HEAD:

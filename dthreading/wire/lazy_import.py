@@ -17,7 +17,7 @@ PATIENCE_S: Final = 1.0
 """A fork's other hooks may wait for a thread that has something to load. After so long it does that all the same."""
 
 
-class _Turn:
+class _ImportLock:
     """Whose it is: of one thread that loads, or of one that forks."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class _Turn:
         self.lock.release()
 
 
-_turn: Final = _Turn()
+_turn: Final = _ImportLock()
 
 
 @contextlib.contextmanager

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from dthreading.wire.module_names import module_name, readable
 
-__all__ = ["Started", "find_started", "is_started"]
+__all__ = ["MainModule", "find_started", "is_started"]
 
 
-class Started(NamedTuple):
+class MainModule(NamedTuple):
     """What a process calls `__main__`, as others know it."""
 
     name: str
@@ -20,13 +20,13 @@ class Started(NamedTuple):
     """"" where the program was typed or piped in."""
 
     @classmethod
-    def here(cls) -> Started:
+    def here(cls) -> MainModule:
         """That of this process."""
         main = sys.modules.get("__main__")
         return cls(module_name(vars(main)) or "__main__", readable(_file_of(main))) if main else cls("__main__", "")
 
 
-def find_started(started: Started) -> str | None:
+def find_started(started: MainModule) -> str | None:
     """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
     # A file that isn't on this machine is another one's: there it may lie elsewhere, so its name has to do.
     is_away = bool(started.file) and not os.path.exists(started.file)

@@ -19,7 +19,7 @@ _MARK: Final = b"dth"
 _SECRET, _MARKED, _BEGAN, _PROGRAM = slice(8), slice(8, 11), slice(11, 14), slice(14, 16)
 
 
-class Running(NamedTuple):
+class SessionOwner(NamedTuple):
     """Whose a session is. Both can be compared, and say nothing else."""
 
     process: bytes
@@ -53,10 +53,10 @@ def is_marked(nonce: bytes) -> bool:
     return nonce[_MARKED] == _MARK
 
 
-def program_in(nonce: bytes) -> Running | None:
+def program_in(nonce: bytes) -> SessionOwner | None:
     """None where it does not say."""
     process = nonce[RANDOM_BYTES:]
-    return Running(nonce[_BEGAN] + process, nonce[_PROGRAM]) if process and is_marked(nonce) else None
+    return SessionOwner(nonce[_BEGAN] + process, nonce[_PROGRAM]) if process and is_marked(nonce) else None
 
 
 def presence_of(nonce: bytes) -> str:

@@ -26,7 +26,7 @@ import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.lazy_import import loading
-from dthreading.wire.main_module import Started, find_started, is_started
+from dthreading.wire.main_module import MainModule, find_started, is_started
 from dthreading.wire.module_names import find_module, module_name
 from dthreading.wire.project_root import is_installed
 from dthreading.wire.raised import may_refuse, reduced
@@ -71,7 +71,7 @@ def load(body: bytes) -> Any:
     if body[-1:] == _STARTED:
         size = int.from_bytes(body[-5:-1], "big")
         try:
-            started = Started(*msgpack.unpackb(body[-5 - size : -5]))
+            started = MainModule(*msgpack.unpackb(body[-5 - size : -5]))
         except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
             raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
     return _Unpickler(body, started).load()
@@ -92,7 +92,7 @@ class _Pickler(pickle.Pickler):
         self.dump(item)
         body = self._buffer.getvalue()
         if self._has_sentinel or _IN_MAINS in body:
-            told = msgpack.packb(Started.here())
+            told = msgpack.packb(MainModule.here())
             body += told + len(told).to_bytes(4, "big") + _STARTED
         if self._needs_trial:
             load(body)
@@ -120,7 +120,7 @@ class _Unpickler(pickle.Unpickler):
 
     """
 
-    def __init__(self, body: bytes, started: Started | None) -> None:
+    def __init__(self, body: bytes, started: MainModule | None) -> None:
         super().__init__(io.BytesIO(body))
         self._started = started
 
@@ -131,7 +131,7 @@ class _Unpickler(pickle.Unpickler):
             return self._of_program(self._started, name)
         return super().find_class("__main__" if is_started(module) else module, name)
 
-    def _of_program(self, started: Started, name: str) -> Any:
+    def _of_program(self, started: MainModule, name: str) -> Any:
         place = find_started(started)
         try:
             if place is not None:

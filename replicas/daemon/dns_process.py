@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address
-from replicas.daemon.settings.domain import Names
+from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.sockets.listener import bind
 from replicas.naming.view import Node, View
 from replicas.paxos.types import Role
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from replicas.daemon.entering.gatekeeper import Gatekeeper
 
-__all__ = ["Naming"]
+__all__ = ["DnsProcess"]
 
 LOOK_S: Final = 1.0
 """How long it may take until a change of the members is in DNS; others remember the former answer for longer."""
@@ -46,7 +46,7 @@ MAIN: Final = (
 """It finds everything where this process did."""
 
 
-class Naming:
+class DnsProcess:
     """See above.
 
     Args:
@@ -58,8 +58,8 @@ class Naming:
 
     """
 
-    def __init__(self, chosen: Names | None, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
-        self._chosen = chosen or Names("", None, "")
+    def __init__(self, chosen: DomainOptions | None, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
+        self._chosen = chosen or DomainOptions("", None, "")
         self._daemon = daemon
         self._loop = loop
         self._sockets = _bound(self._chosen.listen) if self._chosen.listen is not None else ()

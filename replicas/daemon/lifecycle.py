@@ -20,7 +20,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.processes import contained, home
 from replicas.daemon.disk.data_directory import ending_with_storage, open_storage
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.dns_process import Naming
+from replicas.daemon.dns_process import DnsProcess
 from replicas.daemon.entering.start_mode import beginning, placed
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.log_output import log, notify_supervisor, open_journal, say
@@ -156,8 +156,8 @@ class _Service:
         # Whoever started us may take his own signals by `sigwait`, and then blocks them in all that he starts.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGTERM, signal.SIGINT))
         monitoring = await self._monitored(daemon)
-        naming = Naming(options.names, daemon, loop)
-        server = listener.Staying(options, listening_socket, daemon.clients.accept, loop)
+        naming = DnsProcess(options.names, daemon, loop)
+        server = listener.Listener(options, listening_socket, daemon.clients.accept, loop)
         daemon.start()
         naming.start()
         self._say_alive()

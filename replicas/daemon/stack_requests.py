@@ -24,7 +24,7 @@ THREADS_MAX: Final = 100
 """So many threads are asked about at one time: one holder, and as many who wait as are listed."""
 
 
-class _Asked(NamedTuple):
+class _Request(NamedTuple):
     operator: int
     number: int
     """Of his question."""
@@ -43,7 +43,7 @@ class StackRequests:
     def __init__(self, send: Callable[[int, ToClient], None]) -> None:
         self._send = send
         self._numbers = itertools.count(1)
-        self._asked: dict[int, _Asked] = {}
+        self._asked: dict[int, _Request] = {}
 
     def ask(self, operator: int, query: Query, program: int | None) -> None:
         """`program` is the connection of the session that the question names first; None: that is not here.
@@ -60,7 +60,7 @@ class StackRequests:
             return
         number = next(self._numbers)
         timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, ())
-        self._asked[number] = _Asked(operator, query.number, program, timer)
+        self._asked[number] = _Request(operator, query.number, program, timer)
         self._send(program, Where(number, tuple(threads)))
 
     def told(self, program: int, word: Stands) -> None:

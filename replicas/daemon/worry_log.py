@@ -22,7 +22,7 @@ PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABA
 
 
 @dataclass(slots=True)
-class _Lasting:
+class _LoggedWorry:
     worry: Worry
     since_ms: int
     told: set[str] = field(default_factory=set)
@@ -39,7 +39,7 @@ class WorryLog:
     """See above. It is to be looked at once a second."""
 
     def __init__(self) -> None:
-        self._lasting: dict[tuple[Kind, tuple[int, str]], _Lasting] = {}
+        self._lasting: dict[tuple[Kind, tuple[int, str]], _LoggedWorry] = {}
 
     def has_told(self, kind: Kind, about: tuple[int, str]) -> bool:
         """Whether that is so, and has been for more than a moment."""
@@ -52,7 +52,7 @@ class WorryLog:
         former, self._lasting = self._lasting, {}
         for worry in worries:
             key = worry.kind, worry.about
-            lasting = self._lasting[key] = former.pop(key, _Lasting(worry, now_ms))
+            lasting = self._lasting[key] = former.pop(key, _LoggedWorry(worry, now_ms))
             lasting.worry = worry
             if lasting.is_due(now_ms):
                 lasting.told.add(worry.text)
@@ -62,7 +62,7 @@ class WorryLog:
         return begun, [_over(lasting, now_ms, members) for lasting in ended]
 
 
-def _over(lasting: _Lasting, now_ms: int, members: Collection[int]) -> str:
+def _over(lasting: _LoggedWorry, now_ms: int, members: Collection[int]) -> str:
     replica, address = lasting.worry.about
     has_left = replica and replica not in members
     what = f"replica {replica} at {address} is no member any more" if has_left else lasting.worry.over

@@ -24,9 +24,9 @@ from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import joining_anew
-from replicas.installing import service
-from replicas.installing.service import CONFIG, DATA, SECRET, UNIT, Service
+from replicas.installing import systemd_service
 from replicas.installing.steps import Step, StepFailed, perform, this_host
+from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, Service
 from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["run"]
@@ -105,7 +105,7 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
     if backup and "database" in values:
         raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
-    chosen = service.parsed(values)
+    chosen = systemd_service.parsed(values)
     _check(chosen, values, root)
     secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None
     places = (chosen.listen, chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
@@ -122,7 +122,9 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         then += f" Give the other members a copy of {SECRET}, by --secret-file."
     servers = ",".join(map(str, chosen.join or chosen.cluster))
     then += f" To see its group:\n    dthreading status --servers {servers}"
-    return list(service.install(wanted, root)), then + (f" --secret-file {SECRET}" if "secret_file" in values else "")
+    return list(systemd_service.install(wanted, root)), then + (
+        f" --secret-file {SECRET}" if "secret_file" in values else ""
+    )
 
 
 def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
@@ -185,7 +187,7 @@ def _uninstall(root: str, *, purge: bool) -> tuple[list[Step], str]:
         any(row[0].startswith("dthreading:") for row in rows_of(f"{root}/etc/{name}")) for name in ("passwd", "group")
     )
     unit = Path(root + UNIT).exists()
-    steps = list(service.uninstall(root, purge=purge, has_unit=unit, has_user=user, has_group=group))
+    steps = list(systemd_service.uninstall(root, purge=purge, has_unit=unit, has_user=user, has_group=group))
     if not steps:
         return steps, "There is no service."
     stays = "A data directory elsewhere stays" if purge else "Its data, secret and options stay, for `install`"

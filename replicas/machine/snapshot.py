@@ -46,7 +46,7 @@ _VALUE_WEIGHT: Final = 20
 """One value of a row takes as long as so many bytes: the rows of a large object are many small ones."""
 
 
-class _Is(IntEnum):
+class _Record(IntEnum):
     """What a record is."""
 
     STATE = 0
@@ -70,11 +70,11 @@ class _Is(IntEnum):
 
 def weight(record: tuple[Any, ...], body: bytes) -> int:
     """How much of a slice a record takes up. `body` is the same as bytes."""
-    is_row = record[0] is _Is.ROW and type(record[1]) is tuple
+    is_row = record[0] is _Record.ROW and type(record[1]) is tuple
     return len(body) + (_VALUE_WEIGHT * (4 + len(record[1])) if is_row else 0)  # a row itself takes as long as four
 
 
-_SESSION: Final = pack_state((int(_Is.SESSION), *range(7)))[:2]
+_SESSION: Final = pack_state((int(_Record.SESSION), *range(7)))[:2]
 """How a session's record begins: so many fields, and what it is."""
 
 
@@ -144,7 +144,7 @@ class SnapshotWriter:
         for saved in self._objects.values():
             self.save_object(saved)
             yield from self._images.pop(-saved.number)
-        yield (_Is.END,)
+        yield (_Record.END,)
 
 
 # --- images: all of them copies, since the state goes on while they are read -----------------------------------
@@ -153,7 +153,7 @@ class SnapshotWriter:
 def _state(state: State) -> Iterator[tuple[Any, ...]]:
     yield from image_of_head(state)
     for name, namespace in state.registry.namespaces.items():
-        yield (_Is.NAMESPACE, name, namespace.sessions, namespace.epoch)
+        yield (_Record.NAMESPACE, name, namespace.sessions, namespace.epoch)
 
 
 def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
@@ -161,16 +161,16 @@ def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
     round, replica = state.ballot_in_force
     settings = state.limits.to_settings()
     counters = (state.applied, state.fence, state.registry.made)
-    yield (_Is.STATE, FORMAT, *counters, round, replica, state.configuration_epoch, settings, state.digest)
-    yield (_Is.ROSTER, *state.roster.dump())
+    yield (_Record.STATE, FORMAT, *counters, round, replica, state.configuration_epoch, settings, state.digest)
+    yield (_Record.ROSTER, *state.roster.dump())
     if state.now_ms:
-        yield (_Is.CLOCK, state.now_ms)
+        yield (_Record.CLOCK, state.now_ms)
     for definition in state.classes.dump():
-        yield (_Is.CLASS, *definition)
+        yield (_Record.CLASS, *definition)
     for (namespace, name), to in state.registry.moved.items():
-        yield (_Is.MOVED, namespace, name, to)
+        yield (_Record.MOVED, namespace, name, to)
     if state.registry.inherited is not None:
-        yield (_Is.INHERITED, state.registry.inherited)
+        yield (_Record.INHERITED, state.registry.inherited)
 
 
 def image_of_session(
@@ -186,7 +186,7 @@ def image_of_session(
     """
     records: list[tuple[Any, ...]] = [
         (
-            _Is.SESSION, session.id, session.nonce, session.ttl_ms, session.namespace, session.label, session.epoch,
+            _Record.SESSION, session.id, session.nonce, session.ttl_ms, session.namespace, session.label, session.epoch,
             session.handle_top,
         )
     ]  # fmt: skip
@@ -194,21 +194,21 @@ def image_of_session(
         reply = None if call_slot.reply is None else (call_slot.reply.status, call_slot.reply.value)
         subject = call_slot.subject.number if call_slot.subject is not None and is_alive(call_slot.subject) else 0
         operation = call_slot.operation.name if subject and call_slot.operation is not None else ""
-        records.append((_Is.CALL_SLOT, number, call_slot.number, reply, subject, operation))
+        records.append((_Record.CALL_SLOT, number, call_slot.number, reply, subject, operation))
     for call_slot_number, waiter in session.waits.items():
         who = (waiter.owner.number, waiter.operation.name)
-        records.append((_Is.WAIT, call_slot_number, waiter.number, *who, waiter.thread, waiter.payload))
+        records.append((_Record.WAIT, call_slot_number, waiter.number, *who, waiter.thread, waiter.payload))
     for handle in session.handles if handles is None else handles:
         meaning = session.handles.get(handle)
         if isinstance(meaning, Refused):
-            records.append((_Is.HANDLE, handle, 0, meaning.value))
+            records.append((_Record.HANDLE, handle, 0, meaning.value))
         elif meaning is not None and is_alive(meaning):
-            records.append((_Is.HANDLE, handle, meaning.number, None))
+            records.append((_Record.HANDLE, handle, meaning.number, None))
         else:
-            records.append((_Is.HANDLE, handle, 0, GONE.value))
+            records.append((_Record.HANDLE, handle, 0, GONE.value))
     if handles is None:
-        records.extend((_Is.STAKE, holding.number) for holding in session.stakes.values() if is_alive(holding))
-    records.extend((_Is.USES, name) for name in session.namespaces)
+        records.extend((_Record.STAKE, holding.number) for holding in session.stakes.values() if is_alive(holding))
+    records.extend((_Record.USES, name) for name in session.namespaces)
     return iter(records)
 
 
@@ -216,13 +216,13 @@ def image_of_object(saved: Replicated) -> Iterator[tuple[Any, ...]]:
     """An object's records."""
     who = (saved.number, saved.namespace, saved.name, saved.kind, saved.arguments, saved.lifetime)
     fault = None if saved.fault is None else saved.fault.value
-    header = (_Is.OBJECT, *who, saved.attached, fault, saved.dump())
+    header = (_Record.OBJECT, *who, saved.attached, fault, saved.dump())
     stands = [
-        (_Is.STANDS, index, waiter.session, waiter.call_slot)
+        (_Record.STANDS, index, waiter.session, waiter.call_slot)
         for index, queue in enumerate(saved.queues)
         for waiter in queue
     ]
-    return chain((header,), stands, ((_Is.ROW, row) for row in saved.dump_rows()))
+    return chain((header,), stands, ((_Record.ROW, row) for row in saved.dump_rows()))
 
 
 # --- and back ---------------------------------------------------------------------------------------------------
@@ -286,38 +286,38 @@ class _Loader:
     def take(self, record: tuple[Any, ...]) -> None:
         kind, fields = record[0], record[1:]
         match kind:
-            case _Is.STATE:
+            case _Record.STATE:
                 self._head(*fields)
-            case _Is.ROSTER:
+            case _Record.ROSTER:
                 self._state.roster.load(*fields)
-            case _Is.CLOCK:
+            case _Record.CLOCK:
                 (self._state.now_ms,) = fields
-            case _Is.CLASS:
+            case _Record.CLASS:
                 self._state.classes.load(*fields)
-            case _Is.MOVED:
+            case _Record.MOVED:
                 namespace, name, to = fields
                 self._state.registry.moved[namespace, name] = to
-            case _Is.INHERITED:
+            case _Record.INHERITED:
                 (self._state.registry.inherited,) = fields
-            case _Is.NAMESPACE:
+            case _Record.NAMESPACE:
                 name, sessions, epoch = fields
                 namespace = self._state.registry.namespaces[name] = Namespace()
                 namespace.sessions, namespace.epoch = sessions, epoch
-            case _Is.SESSION:
+            case _Record.SESSION:
                 self._new_session(*fields)
-            case _Is.CALL_SLOT | _Is.WAIT | _Is.HANDLE | _Is.STAKE | _Is.USES:
+            case _Record.CALL_SLOT | _Record.WAIT | _Record.HANDLE | _Record.STAKE | _Record.USES:
                 assert self._session is not None
                 self._links.append((self._session, record))
-            case _Is.OBJECT:
+            case _Record.OBJECT:
                 self._new_object(*fields)
-            case _Is.STANDS:
+            case _Record.STANDS:
                 assert self._object is not None
                 index, session, call_slot = fields
                 self._stands.append((self._object, index, session, call_slot))
-            case _Is.ROW:
+            case _Record.ROW:
                 assert self._object is not None
                 self._object.load_row(fields[0])
-            case _Is.END:
+            case _Record.END:
                 self._ended = True
             case _:
                 raise ProtocolError(f"a snapshot's record of unknown kind {kind!r}")
@@ -366,20 +366,20 @@ class _Loader:
 
     def _link(self, session: Session, kind: int, fields: list[Any]) -> None:
         match kind, fields:
-            case _Is.CALL_SLOT, [number, last, reply, subject, operation]:
+            case _Record.CALL_SLOT, [number, last, reply, subject, operation]:
                 call_slot = session.call_slots[number] = CallSlot(last)
                 owner = self._objects.get(subject)
                 if reply is not None:
                     call_slot.settle(Reply(number, last, *reply), owner, owner.operations[operation] if owner else None)
-            case _Is.WAIT, [number, last, owner_number, operation, thread, payload]:
+            case _Record.WAIT, [number, last, owner_number, operation, thread, payload]:
                 owner = self._objects[owner_number]
                 waiter = Waiter(owner, owner.operations[operation], session.id, number, last, thread, payload)
                 session.call_slots[number].waiter = session.waits[number] = waiter
                 self._waiters[session.id, number] = waiter
-            case _Is.HANDLE, [handle, number, failure]:
+            case _Record.HANDLE, [handle, number, failure]:
                 refusal = _refusal(failure)
                 session.handles[handle] = refusal if refusal is not None else self._objects[number]
-            case _Is.STAKE, [number]:
+            case _Record.STAKE, [number]:
                 session.stakes[number] = self._objects[number]
             case _, [name]:
                 session.namespaces[name] = None

@@ -42,7 +42,7 @@ class Usage:
         add(self.putters, putter, n)
 
 
-class _Nowhere(Usage):
+class _Uncounted(Usage):
     """Where nothing is counted."""
 
     __slots__ = ()
@@ -51,5 +51,5 @@ class _Nowhere(Usage):
         """Nothing to do."""
 
 
-NOWHERE: Final = _Nowhere({})
+NOWHERE: Final = _Uncounted({})
 """Where objects count that have no place in any namespace, not yet or no more. Nobody looks at it."""

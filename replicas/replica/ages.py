@@ -35,7 +35,7 @@ class Age(NamedTuple):
         return {"for_s": self.least_ms / 1000, **({"or_longer": True} if vague else {})}
 
 
-class _Look(NamedTuple):
+class _Sample(NamedTuple):
     """The state had come so far from `first_ms` to `last_ms`."""
 
     slot: int
@@ -48,7 +48,7 @@ class Ages:
     """One replica's looks at its state, in memory only."""
 
     def __init__(self) -> None:
-        self._looks: list[_Look] = []
+        self._looks: list[_Sample] = []
         self._told = 0
         self.due_ms = 0
         """When to look next."""
@@ -66,7 +66,7 @@ class Ages:
         if self._looks and self._looks[-1].slot == slot:
             self._looks[-1] = self._looks[-1]._replace(last_ms=now_ms)
             return
-        self._looks.append(_Look(slot, fence, now_ms, now_ms))
+        self._looks.append(_Sample(slot, fence, now_ms, now_ms))
         if len(self._looks) > LOOKS_MAX:
             self._thin_out(now_ms)
 

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["Mark"]
+__all__ = ["CorruptionMark"]
 
 _MARK: Final = b"\x81"
 """Tells these bytes from an admission's, and from those of a replica that took part in forming its group."""
 
 
-class Mark(NamedTuple):
+class CorruptionMark(NamedTuple):
     """One directory's."""
 
     sentence: str
@@ -30,6 +30,6 @@ class Mark(NamedTuple):
         return _MARK + pack(tuple(self))
 
     @classmethod
-    def decode(cls, data: bytes | None) -> Mark | None:
+    def decode(cls, data: bytes | None) -> CorruptionMark | None:
         """What `encode` gave; None when these bytes are something else."""
         return cls(*unpack(data[1:])) if data is not None and data[:1] == _MARK else None

@@ -14,21 +14,21 @@ from typing import NamedTuple
 from dthreading.wire.nonces import program_in
 from replicas.machine.sessions import Session, Sessions
 
-__all__ = ["Successors"]
+__all__ = ["ExecSessions"]
 
 
-class _Came(NamedTuple):
+class _Arrival(NamedTuple):
     session: int
     epoch: int
     connection: int
     program: bytes
 
 
-class Successors:
+class ExecSessions:
     """The sessions that have come to this replica, by process."""
 
     def __init__(self) -> None:
-        self._came: dict[tuple[str, bytes], list[_Came]] = {}
+        self._came: dict[tuple[str, bytes], list[_Arrival]] = {}
 
     def came(self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]) -> list[int]:
         """Its client speaks on that connection from now on. Returns the sessions that it follows, and that have said
@@ -45,7 +45,7 @@ class Successors:
             for other in self._came.get(key, ())
             if other.session in sessions and sessions[other.session].epoch == other.epoch
         ]
-        self._came[key] = [*others, _Came(session.id, session.epoch, connection, known.program)]
+        self._came[key] = [*others, _Arrival(session.id, session.epoch, connection, known.program)]
         return [
             other.session
             for other in others

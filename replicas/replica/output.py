@@ -91,7 +91,7 @@ class ReplicaOutput:
     """For the log: what an operator would like to know."""
     verdict: str
     """Why this replica's state cannot be right, as one sentence. Nothing else of this output, nor of any later one, may
-    leave: it is to be kept in the directory (`corruption_mark.Mark`), and the process ends."""
+    leave: it is to be kept in the directory (`corruption_mark.CorruptionMark`), and the process ends."""
 
     def __init__(self) -> None:
         self.persist = []

@@ -33,7 +33,7 @@ INSTALL_MS: Final = 30_000
 """How long the shell may take to check and load a whole snapshot before it is fetched anew."""
 
 
-class _Writing(NamedTuple):
+class _SnapshotInProgress(NamedTuple):
     slot: int
     writer: SnapshotWriter
 
@@ -46,7 +46,7 @@ class SnapshotCut:
         """Of the newest durable snapshot."""
         self.busy = False
         """Whether one is being written, or is to be begun, so that another turn is wanted soon."""
-        self._writing: _Writing | None = None
+        self._writing: _SnapshotInProgress | None = None
         self._entries = 0
         self._bytes = 0
         self._wanted = False
@@ -81,11 +81,11 @@ class SnapshotCut:
             return []
         self._entries = self._bytes = 0
         self._wanted = False
-        self._writing = _Writing(machine.applied, machine.snapshot())
+        self._writing = _SnapshotInProgress(machine.applied, machine.snapshot())
         assert machine.applied == paxos.chosen
         return [BeginSnapshot(machine.applied, paxos.configuration, paxos.chain, paxos.promised)]
 
-    def _slice(self, writing: _Writing) -> list[SnapshotWork]:
+    def _slice(self, writing: _SnapshotInProgress) -> list[SnapshotWork]:
         data = writing.writer.step(SLICE_BYTES)
         if data:
             return [SnapshotChunk(data)]

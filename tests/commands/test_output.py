@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.commands.output import print_table
+from dthreading.commands.printing import print_table
 from dthreading.wire.listing import by_urgency
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.installing.service import UNIT
+from replicas.installing.systemd_service import UNIT
 
 can_install = pytest.mark.skipif(
     os.geteuid() != 0 or shutil.which("systemd-sysusers") is None, reason="it takes root, and systemd's programs"

@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from replicas.daemon.settings import options
-from replicas.installing.service import Service
+from replicas.installing.systemd_service import Service
 from tests.deploy.installed import service_of
 from tests.server.cluster import ROOT, Cluster
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from replicas.installing import service
+from replicas.installing import systemd_service
 from replicas.installing.steps import Step, StepFailed, perform
 from tests.commands.typed import run
 from tests.deploy.installed import can_install, service_in
@@ -61,7 +61,7 @@ def test_it_says_what_it_will_do_does_it_and_takes_it_back(root: Path) -> None:
     assert rights(root / "var/lib/dthreading") == (uid, gid, 0o700)
     assert rights(root / "etc/dthreading/secret") == (0, gid, 0o640)
     assert (root / "etc/dthreading/secret").read_text().strip() not in said
-    assert options(root) == {"cluster": THREE, "data-dir": service.DATA, "secret-file": service.SECRET}
+    assert options(root) == {"cluster": THREE, "data-dir": systemd_service.DATA, "secret-file": systemd_service.SECRET}
     enabled = root / "etc/systemd/system/multi-user.target.wants/dthreading.service"
     assert enabled.is_symlink()
     assert service_in(root)["CapabilityBoundingSet"] == service_in(root)["AmbientCapabilities"] == ""
@@ -72,7 +72,7 @@ def test_it_says_what_it_will_do_does_it_and_takes_it_back(root: Path) -> None:
     before = files(root)
     typed(root, "uninstall")
     assert not enabled.is_symlink()
-    assert not Path(f"{root}{service.UNIT}").exists()
+    assert not Path(f"{root}{systemd_service.UNIT}").exists()
     typed(root, "install")
     assert files(root) == before
     for _ in range(2):
@@ -147,7 +147,7 @@ def test_steps_run_on_any_host_until_one_fails() -> None:
         ran.append(Step("", command, given))
         return subprocess.CompletedProcess(command, "daemon-reload" in command, b"no bus")
 
-    steps = list(service.install(service.Service("/opt/x", {"zone": "a"}, b"secret")))
+    steps = list(systemd_service.install(systemd_service.Service("/opt/x", {"zone": "a"}, b"secret")))
     with pytest.raises(StepFailed, match="`systemctl daemon-reload` has failed: no bus"):
         perform(steps, host)
     assert [step[1:] for step in ran] == [step[1:] for step in steps[:-1]]

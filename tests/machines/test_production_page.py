@@ -10,7 +10,7 @@ import shutil
 import pytest
 
 from dthreading.testing.machines import Machines, Program
-from replicas.installing.service import CONFIG, DATA, SECRET
+from replicas.installing.systemd_service import CONFIG, DATA, SECRET
 from tests.deploy.installed import can_install, service_in
 from tests.machines.group import ROOT, empty, until_well
 

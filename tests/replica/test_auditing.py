@@ -10,7 +10,7 @@ from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
 from replicas.replica import auditor
 from replicas.replica.auditor import AUDIT_ENTRIES, AUDIT_MS, KEPT, PATIENCE_MS, compare
-from replicas.replica.corruption_mark import Mark
+from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.peer_messages import Account, codec
 from tests.replica.harness import Group
 
@@ -292,10 +292,10 @@ def test_what_is_said_is_checked_where_it_comes_in() -> None:
 
 
 def test_a_mark_is_told_from_what_a_directory_says_otherwise() -> None:
-    mark = Mark("It is wrong.", b"\x02what it was")
-    assert Mark.decode(mark.encode()) == mark
+    mark = CorruptionMark("It is wrong.", b"\x02what it was")
+    assert CorruptionMark.decode(mark.encode()) == mark
     for other in (None, b"", b"\x00", b"\x02...", b"\x80..."):
-        assert Mark.decode(other) is None
+        assert CorruptionMark.decode(other) is None
 
 
 # --- an object that has done harm before its turn came ----------------------------------------------------------------

@@ -15,7 +15,7 @@ from typing import cast
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, Checking, sealed
+from dthreading.wire.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.messages import Answer, Call, Query, Reply
 from dthreading.wire.rights import OPERATOR, Rights
 from replicas.daemon.disk.backup_sender import Backups
@@ -265,7 +265,7 @@ def test_a_replica_that_has_applied_nothing_has_no_backup() -> None:
 def test_a_checksum_does_not_ask_how_the_parts_are_cut() -> None:
     whole = b"".join(sealed([b"state" * 100], "group", 1))
     for step in 1, 7, 31, 32, 33, 1000:
-        checking = Checking()
+        checking = BackupChecker()
         for start in range(0, len(whole), step):
             checking.saw(whole[start : start + step])
         assert checking.is_whole

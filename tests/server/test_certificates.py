@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.rights import Rights
-from replicas.daemon.sockets.ca_certificates import Names
+from replicas.daemon.sockets.ca_certificates import NamesFile
 from tests.server.authority import Authority
 from tests.server.cluster import ROOT, Cluster
 
@@ -109,7 +109,7 @@ def test_replicas_with_certificates_alone_form_a_group(authority: Authority) -> 
 
 
 def test_names_are_looked_up_from_the_top() -> None:
-    names = Names.parse("name=a* role=client namespace=x%20y\nname=* role=operator # the rest\n", "names")
+    names = NamesFile.parse("name=a* role=client namespace=x%20y\nname=* role=operator # the rest\n", "names")
     assert names.rights("ab") == Rights("client", ("x y",), "the certificate of 'ab'")
     assert names.rights("b") == Rights("operator", (), "the certificate of 'b'")
 
@@ -117,7 +117,7 @@ def test_names_are_looked_up_from_the_top() -> None:
 @pytest.mark.parametrize("line", ["ada", "name=ada", "role=peer", "name=ada role=king", "name=a name=b role=peer"])
 def test_a_line_that_says_nothing_is_told_by_its_number(line: str) -> None:
     with pytest.raises(NotAuthenticated, match="names, line 2"):
-        Names.parse(f"# names\n{line}\n", "names")
+        NamesFile.parse(f"# names\n{line}\n", "names")
 
 
 def test_a_certificate_that_is_about_to_end_is_spoken_of_until_a_new_one_lies_there(authority: Authority) -> None:

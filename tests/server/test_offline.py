@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from replicas.daemon.disk.new_group import FENCE_LEAP
-from replicas.replica.corruption_mark import Mark
+from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 from tests.server.cluster import ROOT, Cluster, Node
@@ -182,7 +182,7 @@ def test_a_directory_that_is_marked_as_wrong_is_the_last_resort(three: Cluster, 
     storage = Storage.open(Directory(node.data))
     assert storage.identity is not None
     assert storage.identity.formation is not None
-    storage.form(Mark("Lock 'held' is wrong.", storage.identity.formation).encode())
+    storage.form(CorruptionMark("Lock 'held' is wrong.", storage.identity.formation).encode())
     storage.close()
     for options in (("--check", str(node.data)), ("--listen", node.address, "--data-dir", str(node.data))):
         result = server(*options, "--secret-file", str(three.secret_file))

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.dns_process import Naming
+from replicas.daemon.dns_process import DnsProcess
 from replicas.daemon.settings import placement
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.domain import Names
+from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.credentials import credentials
 
@@ -262,9 +262,9 @@ def test_a_name_is_answered_for_where_the_replica_listens() -> None:
 
 def test_amazon_answers_instead_unless_both_are_asked_for() -> None:
     options = parse(["--memory", "--route53", "locks.example.org"], {})
-    assert options.names == Names("locks.example.org", None, "locks.example.org")
+    assert options.names == DomainOptions("locks.example.org", None, "locks.example.org")
     options = parse(["--memory", "--route53", "Z0123", "--domain", "a.org", "--dns-listen", "127.0.0.1:5353"], {})
-    assert options.names == Names("a.org", Address("127.0.0.1", 5353), "Z0123")
+    assert options.names == DomainOptions("a.org", Address("127.0.0.1", 5353), "Z0123")
 
 
 @pytest.mark.parametrize(
@@ -296,4 +296,4 @@ def test_a_port_that_another_name_server_has_is_said() -> None:
                 other.listen()
             port = other.getsockname()[1]
             with pytest.raises(BadOptions, match=f"127.0.0.1:{port}: another process listens there already"):
-                Naming(Names("locks.example.org", Address("127.0.0.1", port), route53=""), None, None)
+                DnsProcess(DomainOptions("locks.example.org", Address("127.0.0.1", port), route53=""), None, None)

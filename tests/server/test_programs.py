@@ -12,7 +12,7 @@ import pytest
 
 from dthreading.wire.module_names import of_run
 from dthreading.wire.processes import find
-from replicas.daemon.neighbours.programs import Programs
+from replicas.daemon.neighbours.namespace_users import NamespaceUsers
 
 FORKS = """
 import os, sys
@@ -41,7 +41,7 @@ def said(program: subprocess.Popen[str]) -> int:
 def test_a_program_is_kept_by_whoever_forked_it_and_not_by_whoever_started_that(
     program: subprocess.Popen[str],
 ) -> None:
-    programs = Programs(grace_s=10)
+    programs = NamespaceUsers(grace_s=10)
     worker = said(program)
     programs.uses(worker, "jobs")
     assert programs.ends(worker) == [], "its parent lives"
@@ -52,7 +52,7 @@ def test_a_program_is_kept_by_whoever_forked_it_and_not_by_whoever_started_that(
 
 
 def test_the_last_to_end_is_told_what_ends_with_it(program: subprocess.Popen[str]) -> None:
-    programs = Programs(grace_s=10)
+    programs = NamespaceUsers(grace_s=10)
     worker = said(program)
     programs.uses(worker, "jobs")
     programs.uses(os.getpid(), "others")
@@ -62,7 +62,7 @@ def test_the_last_to_end_is_told_what_ends_with_it(program: subprocess.Popen[str
 
 def test_what_nobody_is_known_to_have_used_has_a_time_of_grace() -> None:
     """This replica was started again, or the processes are those of another container."""
-    programs = Programs(grace_s=10)
+    programs = NamespaceUsers(grace_s=10)
     programs.uses(0, "jobs")
     assert programs.keep("jobs", 100.0)
     assert programs.keep("jobs", 109.9)
@@ -72,6 +72,6 @@ def test_what_nobody_is_known_to_have_used_has_a_time_of_grace() -> None:
 
 
 def test_the_project_of_a_test_run_is_kept_by_the_process_that_runs_the_tests() -> None:
-    programs = Programs(grace_s=0)
+    programs = NamespaceUsers(grace_s=0)
     assert programs.keep(of_run("/shop", str(find(os.getpid()))), 0.0)
     assert not programs.keep(of_run("/shop", f"{os.getpid()}.1"), 0.0), "another process had this number before"

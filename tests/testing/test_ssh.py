@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.testing.machines.ssh import read_hosts
+from dthreading.testing.machines.real_hosts import read_hosts
 from tests.addresses import reserved
 
 pytest_plugins = ["pytester"]

@@ -24,7 +24,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from dthreading.errors import from_wire
-from dthreading.testing.history.models import priorities as model
+from dthreading.testing.history.models import priority_order as model
 from dthreading.wire import codec, messages, priorities
 from dthreading.wire.limits import NESTING_MAX
 from dthreading.wire.priorities import priority_of

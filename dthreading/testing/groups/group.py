@@ -27,7 +27,7 @@ from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 from dthreading.testing import NotHere
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import READY_S, Loopback, Replica, Site, Terms, surroundings
+from dthreading.testing.groups.replicas import READY_S, GroupSettings, Loopback, Replica, Site, surroundings
 from dthreading.testing.slow_disk import set_delay
 from dthreading.wire.keys import make_keys
 
@@ -95,7 +95,7 @@ class Group:
     ) -> None:
         self.keeper = keeper or Reaper()
         directory = self.keeper.folder if directory is None else directory
-        self.terms = Terms(
+        self.terms = GroupSettings(
             keeper=self.keeper,
             directory=directory,
             secret_file=directory / "secret",

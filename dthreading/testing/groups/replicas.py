@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.wire.project_root import is_installed
 
-__all__ = ["READY_S", "Loopback", "Replica", "Site", "Terms", "surroundings"]
+__all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "surroundings"]
 
 READY_S: Final = 60.0
 """For whatever must come at all: forty times what a start takes on an idle machine."""
@@ -98,7 +98,7 @@ def _bound(port: int) -> socket.socket:
 
 
 @dataclass(kw_only=True)
-class Terms:
+class GroupSettings:
     """What is the same for all replicas of a group."""
 
     keeper: Reaper
@@ -118,7 +118,7 @@ class Terms:
 class Replica:
     """One replica of a group: a site, a directory, and a process or none."""
 
-    def __init__(self, terms: Terms, number: int, site: Site, joins: str = "") -> None:
+    def __init__(self, terms: GroupSettings, number: int, site: Site, joins: str = "") -> None:
         self.terms = terms
         self.number = number
         self.site = site

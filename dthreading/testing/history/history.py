@@ -33,7 +33,7 @@ from dthreading.testing.history.report import describe
 __all__ = ["History", "Undecided"]
 
 if TYPE_CHECKING:
-    from dthreading.testing.history.watching import Here
+    from dthreading.testing.history.watching import ThisProcess
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ class History(Recording):
 
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
         super().__init__(process, None if journal is None else Journal(journal, process))
-        self._here: Here | None = None
+        self._here: ThisProcess | None = None
 
     def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
         """`proxy`, recording all that is asked of it by whoever uses what this returns.
@@ -70,10 +70,10 @@ class History(Recording):
                 now; of one that other processes use already they have to be given.
 
         """
-        from dthreading.testing.history.watching import Here  # noqa: PLC0415 - only this needs a client
+        from dthreading.testing.history.watching import ThisProcess  # noqa: PLC0415 - only this needs a client
 
         if self._here is None:
-            self._here = Here(self)
+            self._here = ThisProcess(self)
         return cast("T", self._here.watch(proxy, name, made_with))  # it has the methods of what it wraps
 
     # --- judging

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final, TypeAlias
 
-from dthreading.testing.history.models.base import Model, State
+from dthreading.testing.history.models.model import Model, State
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome
 
 __all__ = ["CONFIGURATIONS_MAX", "Finding", "Verdict", "beginning", "search"]

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dthreading.testing.history.recorded import Call
     from dthreading.testing.history.recording import Recording
 
-__all__ = ["Here", "Watched"]
+__all__ = ["ThisProcess", "Watched"]
 
 METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "acquire": (("blocking", True), ("timeout", None)),
@@ -71,7 +71,7 @@ class Watched:
 
     _own: ClassVar = frozenset({"watched", "_here", "_name"})
 
-    def __init__(self, here: Here, proxy: Any, name: str) -> None:
+    def __init__(self, here: ThisProcess, proxy: Any, name: str) -> None:
         self.watched = proxy
         self._here = here
         self._name = name
@@ -210,7 +210,7 @@ class WatchedSide(Watched):
 
 
 def record(
-    here: Here,
+    here: ThisProcess,
     target: str,
     operation: str,
     arguments: tuple[Any, ...],
@@ -228,7 +228,7 @@ def record(
     return value
 
 
-def recorded(here: Here, proxy: Shared, name: str) -> Shared:
+def recorded(here: ThisProcess, proxy: Shared, name: str) -> Shared:
     """An object of a user's own class has one door that all its calls go through."""
 
     def call(self: Shared, method: Method, values: list[Any], seconds: float | None = None) -> Any:
@@ -249,7 +249,7 @@ def recorded(here: Here, proxy: Shared, name: str) -> Shared:
     return proxy
 
 
-class Here:
+class ThisProcess:
     """What a history knows of the process that records it: its objects, threads and sessions."""
 
     def __init__(self, history: Recording) -> None:

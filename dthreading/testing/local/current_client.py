@@ -14,7 +14,7 @@ from dthreading.connection.thread_ids import rename
 if TYPE_CHECKING:
     from dthreading.session import Target
 
-__all__ = ["Speaker", "Speaking", "known_as"]
+__all__ = ["CurrentClient", "Speaker", "known_as"]
 
 
 def known_as() -> str:
@@ -23,7 +23,7 @@ def known_as() -> str:
     return str(getattr(present, "label", f"process {os.getpid()}"))
 
 
-class _Turns(threading.local):
+class _ClientStack(threading.local):
     """Of each thread: as whom it speaks now, and what it was before."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class _Turns(threading.local):
 class Speaker:
     """A client as a context manager: the primitives that the calling thread uses meanwhile are that client's."""
 
-    def __init__(self, speaking: Speaking) -> None:
+    def __init__(self, speaking: CurrentClient) -> None:
         self._speaking = speaking
         self._threads: dict[int, int] = {}
         """What a thread is called in this process, by what it was called before."""
@@ -55,7 +55,7 @@ class Speaker:
         raise NotImplementedError
 
 
-class Speaking:
+class CurrentClient:
     """What proxies take for the client of this process: that of the calling thread, as far as it is another one."""
 
     closed = False
@@ -63,7 +63,7 @@ class Speaking:
     def __init__(self) -> None:
         self.everybody: list[Speaker] = []
         """The first one speaks for all threads that are nobody else."""
-        self.local = _Turns()
+        self.local = _ClientStack()
 
     def __getattr__(self, name: str) -> Any:
         turns = self.local.turns

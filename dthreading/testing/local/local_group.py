@@ -24,9 +24,9 @@ from dthreading import config
 from dthreading.connection import runtime
 from dthreading.primitives import process_records
 from dthreading.testing.local.class_host import Hosting
-from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
-from dthreading.testing.local.current_client import Speaking
+from dthreading.testing.local.current_client import CurrentClient
+from dthreading.testing.local.local_client import CLUSTER, LocalClient
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 
@@ -50,7 +50,7 @@ class LocalGroup:
         self.faults: list[Any] = []
         """What went wrong inside an object; a test should find this empty."""
         self.clock = Clock(self._time_has_passed)
-        self.speaking = Speaking()
+        self.speaking = CurrentClient()
         self._entry = Entry
         self._kinds = EntryKind
         self._ballot = Ballot(1, 1)

@@ -38,7 +38,7 @@ BACKLOG_S = 1.0
 """What would wait for longer than this before a slow link is lost, as where a router's memory is full."""
 
 
-class Way(NamedTuple):
+class Route(NamedTuple):
     """From one host to another."""
 
     delay_s: float = 0.0
@@ -51,7 +51,7 @@ class Way(NamedTuple):
     cut: bool = False
 
 
-PLAIN = Way()
+PLAIN = Route()
 
 
 class Switch:
@@ -66,7 +66,7 @@ class Switch:
         self._flows: set[bytes] = set()
         """The connections that packets were seen of, and those of them that are forgotten."""
         self._forgotten: set[bytes] = set()
-        self._ways: dict[tuple[str, str], Way] = {}
+        self._ways: dict[tuple[str, str], Route] = {}
         self._free_at: dict[tuple[str, str], float] = {}
         """When a link that has a rate has sent what it was given."""
         self._last_at: dict[tuple[str, str], float] = {}
@@ -190,7 +190,7 @@ class Switch:
             elif not way.cut and not (way.lose and self._luck.random() < way.lose):
                 self._send_late(link, way, packet)
 
-    def _send_late(self, link: tuple[str, str], way: Way, packet: bytes) -> None:
+    def _send_late(self, link: tuple[str, str], way: Route, packet: bytes) -> None:
         now = at = time.monotonic()
         if way.rate:
             at = max(now, self._free_at.get(link, 0.0))

@@ -19,9 +19,9 @@ import pytest
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import MachineGroup
-from dthreading.testing.machines.ssh import SshGroup, read_hosts
+from dthreading.testing.machines.real_hosts import SshGroup, read_hosts
 from dthreading.testing.plugin.isolation import Isolation
-from dthreading.testing.plugin.remote import Door, RemoteGroup
+from dthreading.testing.plugin.remote import GroupServer, RemoteGroup
 from dthreading.testing.plugin.reports import SKIPPED, Tally
 from dthreading.testing.plugin.tests import Tests
 from dthreading.testing.relay import Relay
@@ -45,10 +45,10 @@ ISOLATION: Final = pytest.StashKey[Isolation]()
 def begin(config: pytest.Config) -> None:
     """Before any `conftest.py` is imported."""
     _isolate(config)
-    config.pluginmanager.register(Passage())
+    config.pluginmanager.register(RerunBridge())
 
 
-class Passage:
+class RerunBridge:
     """Leads pytest-rerunfailures, on a worker's machine, to its other half in the starting process."""
 
     @pytest.hookimpl(tryfirst=True)
@@ -94,7 +94,7 @@ def _configure_starter(config: pytest.Config) -> None:
         starter = Starter(config)
     except NotHere as reason:
         config.option.tx, config.option.dist = [], "no"
-        manager.register(Nowhere(str(reason)), "dthreading-nowhere")
+        manager.register(NoMachines(str(reason)), "dthreading-nowhere")
         return
     manager.register(starter, "dthreading-starter")
     if not starter.is_distributed:
@@ -104,7 +104,7 @@ def _configure_starter(config: pytest.Config) -> None:
         manager.register(tests, "dthreading-tests")
 
 
-class Nowhere:
+class NoMachines:
     """There are no machines here, so no test runs."""
 
     def __init__(self, reason: str) -> None:
@@ -132,7 +132,9 @@ class Starter:
         for replica in self.group.replicas:
             replica.start(wait=False)  # while tests are collected
         self.is_distributed = option.machines is not None or (bool(getattr(option, "tx", None)) and option.dist != "no")
-        self.door = Door(self.group) if self.is_distributed or config.pluginmanager.hasplugin("pytest_forked") else None
+        self.door = (
+            GroupServer(self.group) if self.is_distributed or config.pluginmanager.hasplugin("pytest_forked") else None
+        )
         if self.door is not None:
             config.add_cleanup(self.door.close)
         if isinstance(self.group, MachineGroup):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group in the hands of other processes of the same test run: the workers of pytest-xdist, and forked tests.
 
-`Door` is beside the group, in the process that has started it. `RemoteGroup` has the methods of `Group` anywhere else
-on this host, also in its network namespaces. Orders and answers are lines of JSON on a Unix socket.
+`GroupServer` is beside the group, in the process that has started it. `RemoteGroup` has the methods of `Group` anywhere
+else on this host, also in its network namespaces. Orders and answers are lines of JSON on a Unix socket.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dthreading.testing.groups.replicas import Replica
 from dthreading.testing.plugin.parties import Parties
 from dthreading.testing.relay import carry
 
-__all__ = ["Door", "RemoteGroup", "RemoteReplica"]
+__all__ = ["GroupServer", "RemoteGroup", "RemoteReplica"]
 
 ORDERS: Final = frozenset({
     "start", "stop", "kill", "restart", "pause", "resume", "grow", "replace", "partition", "cut", "delay", "heal",
@@ -37,7 +37,7 @@ ERRORS: Final = {kind.__name__: kind for kind in (NotHere, TimeoutError, ValueEr
 """What comes out of the other end as it is."""
 
 
-class Door:
+class GroupServer:
     """Lets other processes at the group, and one test at a time at its replicas.
 
     Several workers may be in the same test, as with `--dist=each`: they have the group together.

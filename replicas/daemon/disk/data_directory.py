@@ -8,7 +8,7 @@ import os
 from typing import TYPE_CHECKING
 
 from replicas.daemon.exits import CannotGoOn, ExitCode
-from replicas.replica.corruption_mark import Mark
+from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import MemoryStorage, Storage, StorageFailed, StorageLocked, StorageRefused
 from replicas.storage.disk import Directory
 
@@ -42,7 +42,7 @@ def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
             raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
         if storage.identity is None:
             storage.format(os.urandom(16))
-        mark = Mark.decode(storage.identity.formation) if storage.identity is not None else None
+        mark = CorruptionMark.decode(storage.identity.formation) if storage.identity is not None else None
         if mark is not None:
             raise CannotGoOn(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.sentence}")
         yield storage

@@ -24,7 +24,7 @@ from replicas.machine.core import Machine
 from replicas.paxos.types import Configuration, Durable, EntryKind
 from replicas.paxos.values import decode_configuration
 from replicas.replica.admission import Admission
-from replicas.replica.corruption_mark import Mark
+from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import SnapshotHeader, Storage, StorageLocked
 from replicas.storage.disk import LOCK_NAME, Directory
 from replicas.storage.identity_file import IDENTITY_NAME
@@ -45,7 +45,7 @@ class _Contents(NamedTuple):
     snapshot: SnapshotHeader | None
     machine: Machine
     configuration: Configuration
-    mark: Mark | None
+    mark: CorruptionMark | None
 
 
 def check(path: Path, say: Callable[[str], object]) -> None:
@@ -193,7 +193,7 @@ def _read(path: Path, storage: Storage, *, everything: bool) -> _Contents:
         raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
     if identity is None or identity.formation is None:
         raise CannotGoOn(ExitCode.REFUSED, f"{path} is empty, or its replica was never in a group")
-    mark = Mark.decode(identity.formation)
+    mark = CorruptionMark.decode(identity.formation)
     formation = identity.formation if mark is None else mark.formation
     admission = Admission.of(formation, identity.incarnation)
     try:

@@ -18,7 +18,7 @@ from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.peers import Introduction, Peers
 from replicas.paxos.core import Paxos
 from replicas.replica.admission import Admission
-from replicas.replica.corruption_mark import Mark
+from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.formation import Formation, Phase, data_gone
 from replicas.replica.known_peers import GIVEN_UP, LATER, Objection, given_up
 from replicas.storage import StorageFailed
@@ -307,7 +307,7 @@ class Gatekeeper(ABC):
         assert known is not None
         assert known.formation is not None
         try:
-            self.storage.form(Mark(sentence, known.formation).encode())
+            self.storage.form(CorruptionMark(sentence, known.formation).encode())
         except StorageFailed as error:
             log.error("and its directory cannot be marked: %s", error)
         self._end(ExitCode.DIVERGED, sentence)

@@ -25,7 +25,7 @@ from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.admin_connection import AdminConnection
 from replicas.daemon.sockets.connections import Outgoing
-from replicas.daemon.sockets.tls_streams import Outset
+from replicas.daemon.sockets.tls_streams import Dialing
 from replicas.replica.admission import Admission
 
 if TYPE_CHECKING:
@@ -138,7 +138,7 @@ class JoinRequest:
             self._strangers.discard(server)
             try:
                 answer = await self._ask(server)
-            except (NotAuthenticated, _Stranger) as error:
+            except (NotAuthenticated, _OtherGroup) as error:
                 self._strangers.add(server)
                 self._hinder(server, f"--join {server}: {error}")
                 if self._strangers.issuperset(self._servers):
@@ -150,7 +150,7 @@ class JoinRequest:
                 why = os.strerror(number) if number > 0 else error.strerror or str(error) or "no answer"
                 what = "is the address right, and does that replica run?"
                 self._hinder(server, f"cannot join by way of {server} ({why}): {what}")
-            except _Trouble as trouble:
+            except _NotAdmitted as trouble:
                 self._hinder(server, str(trouble))
             else:
                 if self._heard(answer, server):
@@ -184,7 +184,7 @@ class JoinRequest:
         identity = identities[self._tries % len(identities)]
         self._tries += 1
         connection = AdminConnection(self._outgoing, identity, str(server))
-        outset = Outset(connection, identity, server.host, relayed=server in self._relayed)
+        outset = Dialing(connection, identity, server.host, relayed=server in self._relayed)
         async with asyncio.timeout(ANSWER_S):
             try:
                 await self._loop.connect(server.path or (server.host, server.port), outset)
@@ -193,25 +193,25 @@ class JoinRequest:
                 answer = await connection.ask("members.join", *self._question)
             except Relayed as error:
                 self._relayed.add(server)
-                raise _Trouble(str(error)) from None
+                raise _NotAdmitted(str(error)) from None
             except NotAuthenticated as error:
                 raise NotAuthenticated(DIFFERS) if error is connection.error else error from None
             except DThreadingError as error:
-                raise _Trouble(str(error)) from None
+                raise _NotAdmitted(str(error)) from None
             finally:
                 connection.hang_up()
         if not isinstance(answer, dict):
-            raise _Trouble(f"{server} does not know how to let a replica in: is it an older version?")
+            raise _NotAdmitted(f"{server} does not know how to let a replica in: is it an older version?")
         return answer
 
     def _check_group(self, welcome: Welcome, server: Address) -> None:
         if not welcome.cluster:
-            raise _Trouble(
+            raise _NotAdmitted(
                 f"{server} is itself in no group yet, so there is nothing to join: start a group first"
                 " (dthreading-server without --join), or give the address of a replica that is in one"
             )
         if self._cluster and welcome.cluster != self._cluster:
-            raise _Stranger(
+            raise _OtherGroup(
                 f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
@@ -236,7 +236,7 @@ class JoinRequest:
                 f" directory, {self._directory}, which would promise what the group does not keep: start it with"
                 " --memory, or join a group that is durable"
             )
-        raise _Stranger(sentence)
+        raise _OtherGroup(sentence)
 
     def _hinder(self, server: Address, sentence: str) -> None:
         if self._replica and server in self._strangers and sentence != self._hindrances.get(server):
@@ -244,9 +244,9 @@ class JoinRequest:
         self._hindrances[server] = sentence
 
 
-class _Trouble(Exception):
+class _NotAdmitted(Exception):
     """Nothing came of it; the text says why, for people."""
 
 
-class _Stranger(_Trouble):
+class _OtherGroup(_NotAdmitted):
     """Nor will anything: it is another group's."""

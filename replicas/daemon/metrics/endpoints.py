@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from replicas.daemon.log_output import log
-from replicas.daemon.metrics.figures import Reader, unready
+from replicas.daemon.metrics.figures import FigureReader, unready
 from replicas.daemon.metrics.web import Page, Request, Web
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class Monitoring(Web):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
         self._daemon = daemon
-        self._reader = Reader(daemon)
+        self._reader = FigureReader(daemon)
         self._exposition: Exposition | None = None
         try:
             from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an extra

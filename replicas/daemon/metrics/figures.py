@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from replicas.daemon.server import Daemon
     from replicas.replica.core import Replica
 
-__all__ = ["Figures", "Reader", "unready"]
+__all__ = ["FigureReader", "Figures", "unready"]
 
 LIMITS: Final = ("sessions_max", *(share.name for share in fields(Shares)))
 """Each is there from the start, or its first rise would be none to a monitoring system."""
@@ -52,7 +52,7 @@ def unready(core: Replica | None) -> str:
     return f"it has {behind} log entries to catch up with" if behind > BEHIND_MAX else ""
 
 
-class Reader:
+class FigureReader:
     """Reads one replica. It remembers the last census, which the next one begins from."""
 
     def __init__(self, daemon: Daemon) -> None:

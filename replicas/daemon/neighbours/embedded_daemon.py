@@ -12,14 +12,14 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
 from replicas.daemon.neighbours.legacy_names import LegacyNames
+from replicas.daemon.neighbours.namespace_users import NamespaceUsers
 from replicas.daemon.neighbours.presence import Presence
-from replicas.daemon.neighbours.programs import Programs
 from replicas.daemon.server import Daemon
 
 __all__ = ["NEVER_MS", "EmbeddedDaemon"]
 
 NEVER_MS: Final = 1 << 60
-"""No namespace is put back for its time being up: see `Programs`."""
+"""No namespace is put back for its time being up: see `NamespaceUsers`."""
 
 LOOK_S: Final = 1.0
 """How often to look for namespaces whose programs have gone. Whoever comes to one before that finds it as new, too."""
@@ -33,7 +33,7 @@ class EmbeddedDaemon(Daemon):
 
     def __init__(self, *arguments: Any, **more: Any) -> None:
         super().__init__(*arguments, **more)
-        self._programs = Programs(self.options.lease_s)
+        self._programs = NamespaceUsers(self.options.lease_s)
         self._former: LegacyNames | None = None
         assert self.options.data_dir is not None
         self._presence = Presence(self.options.data_dir.parent)

@@ -8,12 +8,12 @@ from typing import Any, Final, NamedTuple
 
 from replicas.daemon.settings.address import Address, BadOptions
 
-__all__ = ["Names", "names"]
+__all__ = ["DomainOptions", "names"]
 
 PORT: Final = 53
 
 
-class Names(NamedTuple):
+class DomainOptions(NamedTuple):
     """What the operator wants of them."""
 
     domain: str
@@ -23,7 +23,7 @@ class Names(NamedTuple):
     """The hosted zone of Amazon's that has the records, by name or id; "": none."""
 
 
-def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address) -> Names | None:
+def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address) -> DomainOptions | None:
     """What the options come to. `members`: this replica, and those that it is told of; `listen`: where it listens.
 
     Raises:
@@ -51,7 +51,7 @@ def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address)
                 " its address; give an address, or a name of another domain"
             )
     place = Address.parse(told) if told else None if route53 else Address(listen.host, PORT)
-    return Names(domain, place, route53)
+    return DomainOptions(domain, place, route53)
 
 
 def _checked(domain: str) -> str:

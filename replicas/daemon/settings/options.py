@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire import limits
 from dthreading.wire.identity import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.domain import Names, names
+from replicas.daemon.settings.domain import DomainOptions, names
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
 from replicas.daemon.settings.placement import Place, joining_anew, locate, told
 from replicas.paxos.types import Timing
@@ -95,7 +95,7 @@ class Options:
     connections_max: int
     calls_per_second_max: int
     queued_mb_max: int
-    names: Names | None
+    names: DomainOptions | None
     """What it tells DNS; None: nothing."""
     metrics: Address | None
     """Where a monitoring system asks; None: nowhere."""

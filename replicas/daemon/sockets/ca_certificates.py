@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 
     from dthreading.wire.identity import Certificates
 
-__all__ = ["Issued", "Names"]
+__all__ = ["CertificateFiles", "NamesFile"]
 
 
-class Names(NamedTuple):
+class NamesFile(NamedTuple):
     """What the file of names says."""
 
     lines: tuple[tuple[str, Rights], ...]
 
     @classmethod
-    def parse(cls, text: str, path: str) -> Names:
+    def parse(cls, text: str, path: str) -> NamesFile:
         """Read it.
 
         Raises:
@@ -68,7 +68,7 @@ class Names(NamedTuple):
         return Rights("", (), whose)
 
 
-class Issued:
+class CertificateFiles:
     """What the files held when they were read.
 
     Args:
@@ -92,7 +92,7 @@ class Issued:
             raise NotAuthenticated(f"the file of names {names} cannot be read: {error}") from None
         except ValueError as error:
             raise NotAuthenticated(f"the file of names {names} {error}") from None
-        self.names = Names.parse(text, str(names))
+        self.names = NamesFile.parse(text, str(names))
         self.context = certified_context(certificates, choose)
         shown, self.ends_s = _examined(Path(certificates.certificate))
         self.binding = Binding.to_certificate(shown)

@@ -39,7 +39,7 @@ from dthreading.wire.messages import (
 )
 from dthreading.wire.rights import Rights
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.tls_streams import Doorstep, binding
+from replicas.daemon.sockets.tls_streams import Incoming, binding
 from replicas.daemon.stack_requests import StackRequests
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class Clients:
 
     def accept(self) -> BufferedProtocol:
         """For a socket that was just accepted: the factory asyncio asks for."""
-        return Doorstep(_Accepted(self), self.credentials)
+        return Incoming(_Accepted(self), self.credentials)
 
     def send(self, number: int, message: ToClient) -> None:
         """To the client of connection `number`, if it is still there."""

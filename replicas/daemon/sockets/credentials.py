@@ -18,7 +18,7 @@ from dthreading.wire.keys import Keys, default_secret_path, load_keys, make_keys
 from replicas.daemon.log_output import log
 from replicas.daemon.memory_files import as_file
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.ca_certificates import Issued
+from replicas.daemon.sockets.ca_certificates import CertificateFiles
 
 if TYPE_CHECKING:
     import ssl
@@ -63,7 +63,7 @@ class Credentials:
         self.takes_old = takes_old
         self._path = path
         self._files = issued
-        self._issued = None if issued is None else Issued(*issued, self._choose)
+        self._issued = None if issued is None else CertificateFiles(*issued, self._choose)
         self._seen = self._look()
         self._said = ""
         self._shown: dict[str, tuple[ssl.SSLContext, Binding]] = {}
@@ -86,7 +86,7 @@ class Credentials:
             return ""
         try:
             keys = self.keys if self._path is None else _secrets_alone(load_keys(self._path), self._path)
-            issued = None if self._files is None else Issued(*self._files, self._choose)
+            issued = None if self._files is None else CertificateFiles(*self._files, self._choose)
         except (OSError, NotAuthenticated) as error:  # it may be in the middle of being copied
             if str(error) != self._said:
                 self._said = str(error)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
 
-__all__ = ["Staying", "bind", "known_address", "listen", "place", "raise_descriptor_limit", "spare_descriptors"]
+__all__ = ["Listener", "bind", "known_address", "listen", "place", "raise_descriptor_limit", "spare_descriptors"]
 
 BACKLOG: Final = 1024
 """Connections that the kernel holds for us between two turns of the loop."""
@@ -229,7 +229,7 @@ def _remove_stale(path: Path) -> None:
             pass
 
 
-class Staying:
+class Listener:
     """Accepts connections, also when the machine gets another address meanwhile: the name that was listened on means
     that one then, and nobody could reach the former. At the end the first socket is its owner's to close.
     """

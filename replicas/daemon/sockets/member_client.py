@@ -13,7 +13,7 @@ from dthreading.wire.auth import Relayed
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.admin_connection import AdminConnection
 from replicas.daemon.sockets.streams import Stream
-from replicas.daemon.sockets.tls_streams import Outset
+from replicas.daemon.sockets.tls_streams import Dialing
 
 if TYPE_CHECKING:
     from dthreading.wire.identity import Identity
@@ -65,7 +65,7 @@ class MemberClient:
                 Stream(self._loop, self._loop.sockets, end, protocol)
         else:
             address = Address.parse(server)
-            outset = Outset(connection, identity, address.host, relayed=server in self._relayed)
+            outset = Dialing(connection, identity, address.host, relayed=server in self._relayed)
             await self._loop.connect(address.path or (address.host, address.port), outset)
 
     def close(self) -> None:

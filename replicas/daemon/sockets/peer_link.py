@@ -20,7 +20,7 @@ from dthreading.wire.codec import Codec, decode, encode
 from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
 from replicas.daemon.log_output import log
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.tls_streams import Outset, binding
+from replicas.daemon.sockets.tls_streams import Dialing, binding
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot
 from replicas.replica.known_peers import GIVEN_UP, LATER, REMOVED
@@ -219,7 +219,7 @@ class Dialer:
         link = _Dialed(self, identity)
         self._current = link
         try:
-            outset = Outset(link, identity, self.address.host, relayed=self._relayed)
+            outset = Dialing(link, identity, self.address.host, relayed=self._relayed)
             await self._loop.connect(self.address.path or (self.address.host, self.address.port), outset)
         except OSError as error:
             self.ended(link, os.strerror(error.errno) if error.errno else str(error) or "no answer")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dthreading.wire.identity import Identity
     from dthreading.wire.tls_channel import Channel
 
-__all__ = ["Doorstep", "Outset", "SecureStream", "binding"]
+__all__ = ["Dialing", "Incoming", "SecureStream", "binding"]
 
 TLS_BEGINS = 0x16
 """The first byte of an encrypted connection. A frame of ours begins with the highest byte of its length: 0 or 1."""
@@ -35,7 +35,7 @@ def binding(transport: asyncio.BaseTransport | None, end: str) -> Binding:
     return Binding.to_address(address) if isinstance(address, tuple) else UNIX
 
 
-class _Before(asyncio.BufferedProtocol):
+class _Undecided(asyncio.BufferedProtocol):
     """Stands in a connection's place until it is known how to speak."""
 
     __slots__ = ("_connection", "_transport")
@@ -55,7 +55,7 @@ class _Before(asyncio.BufferedProtocol):
         self._connection.connection_lost(exc)
 
 
-class Doorstep(_Before):
+class Incoming(_Undecided):
     """An accepted connection before its first byte."""
 
     __slots__ = ("_credentials",)
@@ -84,7 +84,7 @@ class Doorstep(_Before):
         layer.buffer_updated(nbytes)
 
 
-class Outset(_Before):
+class Dialing(_Undecided):
     """A connection that we dial, until it is there.
 
     Args:

@@ -14,7 +14,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, Kind
 from replicas.daemon.settings.options import PATHS
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_everywhere
-from replicas.installing.service import parsed
+from replicas.installing.systemd_service import parsed
 
 __all__ = ["Entry", "Plan", "read_plan"]
 

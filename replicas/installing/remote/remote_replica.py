@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from replicas.daemon.settings.address import Address
-from replicas.installing import service
+from replicas.installing import systemd_service
 from replicas.installing.remote import bundle, survey
 from replicas.installing.remote.plan import Entry, Plan
 from replicas.installing.steps import Host, Step, StepFailed, perform, write
@@ -193,10 +193,10 @@ class Site:
         folder = self.facts.folder
         options = self._entry.options | {"data_dir": f"{folder}/data", "secret_file": f"{folder}/secret"} | placing
         client = {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": f"{folder}/secret"}
-        unit = service.user_unit(f"{folder}/bin/dthreading-server", f"{folder}/server.toml")
+        unit = systemd_service.user_unit(f"{folder}/bin/dthreading-server", f"{folder}/server.toml")
         for name, mode, text in (
             ("secret", "600", self._plan.secret_file.read_bytes()),
-            ("server.toml", "600", service.options_text(options).encode()),
+            ("server.toml", "600", systemd_service.options_text(options).encode()),
             ("bin/dthreading", "700", self._program("dthreading.commands", client)),
             ("bin/dthreading-server", "700", self._program("replicas.cli", self._entry.environment)),
             (self._unit, "644", unit.encode() if self.facts.has_systemd else b""),

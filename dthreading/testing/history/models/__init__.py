@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Final
 
 from dthreading.kinds import KINDS
-from dthreading.testing.history.models.base import Model
+from dthreading.testing.history.models.model import Model
 from dthreading.testing.history.models.replicated import Replicated
 
 __all__ = ["MODELS", "Model"]

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, ClassVar, Final, NamedTuple
 
-from dthreading.testing.history.models.base import WHOLE, Answers, Calls, Model, ranked
+from dthreading.testing.history.models.model import WHOLE, Answers, Calls, Model, ranked
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Lock", "RLock"]

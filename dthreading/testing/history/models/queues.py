@@ -19,9 +19,9 @@ from collections.abc import Iterable, Iterator
 from itertools import product
 from typing import Any, ClassVar, Final, NamedTuple
 
-from dthreading.testing.history.models.base import WHOLE, Answers, Calls, Model, ranked
+from dthreading.testing.history.models.model import WHOLE, Answers, Calls, Model, ranked
 from dthreading.testing.history.models.ordering import order_of_items
-from dthreading.testing.history.models.priorities import NoPriorityError, priority
+from dthreading.testing.history.models.priority_order import NoPriorityError, priority
 from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]

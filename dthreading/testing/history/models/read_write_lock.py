@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import ClassVar, NamedTuple
 
-from dthreading.testing.history.models.base import Answers, Calls, Model, ranked
 from dthreading.testing.history.models.locks import fence_of, may_fail
+from dthreading.testing.history.models.model import Answers, Calls, Model, ranked
 from dthreading.testing.history.recorded import Call, Error
 
 __all__ = ["ReadWriteLock"]

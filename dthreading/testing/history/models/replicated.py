@@ -11,7 +11,7 @@ import importlib
 import pickle
 from typing import Any, ClassVar, Final
 
-from dthreading.testing.history.models.base import Answers, Model
+from dthreading.testing.history.models.model import Answers, Model
 from dthreading.testing.history.recorded import Call, Error
 from dthreading.wire.classes import marks
 

@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Final, NamedTuple
 
-from dthreading.testing.history.models.base import Answers, Calls, Model
+from dthreading.testing.history.models.model import Answers, Calls, Model
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]

@@ -38,7 +38,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
         loop: Any = asyncio.get_running_loop()
         looked.append(loop.create_future())
         with socket.create_server(("127.0.0.1", 0)) as first:
-            staying = listener.Staying(options, first, asyncio.BufferedProtocol, loop)
+            staying = listener.Listener(options, first, asyncio.BufferedProtocol, loop)
             await looked[0]
             staying.close()
             assert first.fileno() != -1

@@ -74,7 +74,7 @@ def read_hosts(path: Path) -> list[RealHost]:
     return hosts
 
 
-class Reached(Site):
+class SshSite(Site):
     """A real host as the site of a replica."""
 
     def __init__(self, name: str, host: RealHost, secret_file: Path) -> None:
@@ -174,7 +174,7 @@ class SshGroup(Group):
         number = int(name.removeprefix("r"))
         if number > len(self._hosts):
             raise NotHere(f"there is no host for another replica: there are {len(self._hosts)}")
-        return Reached(name, self._hosts[number - 1], self.terms.secret_file)
+        return SshSite(name, self._hosts[number - 1], self.terms.secret_file)
 
     def _no_links(self) -> NotHere:
         return NotHere("the links between real hosts are not cut or slowed by a test: --machines=N has links for that")

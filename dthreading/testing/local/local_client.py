@@ -11,7 +11,7 @@ from dthreading import config
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.errors import GroupUnreachable, from_wire
 from dthreading.session import Answer, CallPolicy, OnLost, Question, Target, loss
-from dthreading.testing.local.current_client import Speaker, Speaking
+from dthreading.testing.local.current_client import CurrentClient, Speaker
 from dthreading.testing.local.session import Call, Session
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode, pack, unpack
@@ -30,7 +30,7 @@ class Group(Protocol):
     """What a client needs of its group."""
 
     clock: Clock
-    speaking: Speaking
+    speaking: CurrentClient
     stopping: bool
 
     def is_here(self) -> bool: ...

@@ -16,14 +16,14 @@ from dthreading.wire.processes import find, is_alive
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Programs"]
+__all__ = ["NamespaceUsers"]
 
 FORK_SERVER: Final = "from multiprocessing.forkserver import"
 SPAWNED: Final = ("from multiprocessing.spawn import", FORK_SERVER)
 """How the text begins that `multiprocessing` starts an interpreter with."""
 
 
-class Programs:
+class NamespaceUsers:
     """Who uses which namespaces, and who is still there.
 
     Args:
