@@ -8,7 +8,8 @@ from typing import Any
 
 from dthreading.errors import LimitExceeded
 from dthreading.objects.bundler import Packed, pack
-from dthreading.wire.classes.data import BEGINNING_BYTES_MAX, Data
+from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 
 __all__ = ["ClassInfo"]
 

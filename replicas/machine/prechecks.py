@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire import limits, messages
-from dthreading.wire.classes.data import BEGINNING_BYTES_MAX
+from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 from dthreading.wire.messages import Call
 from replicas.objects import OPERATION_NAMES
 from replicas.objects.user_object import UserObject

@@ -30,9 +30,7 @@ from dthreading.wire.codec import packing
 from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
 from dthreading.wire.limits import INT_BYTES_MAX
 
-__all__ = [
-    "BEGINNING_BYTES_MAX", "MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of",
-]  # fmt: skip
+__all__ = ["MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of"]
 
 MARK_MEMBER: Final = "it"
 """`MISSING = object()` of a module is the only member of an enum in a host: itself, and can travel."""
@@ -163,9 +161,6 @@ _READERS: Final[dict[str, Reader]] = {
     "UUID": UUID,
     "NotImplemented": lambda: NotImplemented,
 }
-
-BEGINNING_BYTES_MAX: Final = 1024 * 1024
-"""What an object may be made of, as bytes: each client says it again when it comes, and all replicas keep it."""
 
 
 class Data:
