@@ -52,24 +52,23 @@ class Host:
         self._runs: dict[int, _Run] = {}
         self._busy: dict[int, _Run] = {}
         self._key = MAKING
+        self._told_ms = 0
 
     def step(self, message: tuple[Any, ...]) -> None:
         """A word of the leader."""
-        word, number = message[:2]
-        if word == Word.TIME:
-            self._clock.told(message[2])
-        elif word == Word.LOAD:
-            self._runs[number] = self._busy[number] = _Run(number, Stored(*message[2:]))
+        word, number, self._told_ms, about = message
+        if word == Word.LOAD:
+            self._runs[number] = self._busy[number] = _Run(number, Stored(*about))
         elif word == Word.DROP:
             self._runs.pop(number, None)
             self._busy.pop(number, None)
         elif (run := self._runs.get(number)) is not None:
             if word == Word.GONE:  # before anything else is run: it would not count
-                run.pending = deque([one for one in run.pending if one[:2] != (Word.CALL, message[2])])
+                run.pending = deque([one for one in run.pending if one[:2] != (Word.CALL, *about)])
                 if run.instance is not None:
-                    run.instance.gone(message[2])
+                    run.instance.gone(*about)
                     return
-            run.pending.append((word, *message[2:]))
+            run.pending.append((word, *about))
             self._busy[number] = run
 
     @property
@@ -80,6 +79,7 @@ class Host:
     def take(self) -> Done | Failed:
         """Runs a batch of the object whose turn it is."""
         run = self._busy.pop(next(iter(self._busy)))
+        self._clock.told(self._told_ms)
         try:
             return self._batch(run)
         except Corrupted as spoilt:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a leader and its hosts say to each other, and what of it goes into the log.
 
-A leader says `(word, run, *about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
+A leader says `(word, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
+from dthreading.wire.codec import pack_state
+
 __all__ = [
-    "AT", "BOARD", "LEFT", "MAKING", "Change", "Done", "Failed", "Key", "Step", "Stored", "Word", "frame", "frames",
-    "pack", "unpack",
+    "AT", "BOARD", "LEFT", "MAKING", "READ_BYTES", "Change", "Done", "Failed", "Key", "Step", "Stored", "Word",
+    "frame", "frames", "pack", "unpack",
 ]  # fmt: skip
 
 Key: TypeAlias = tuple[int, int, int]
@@ -32,12 +34,15 @@ BOARD: Final = struct.Struct("=5Q")
 """What a host runs, in memory that it shares with its replica: a serial, the run, the key. After a crash nobody else
 could tell."""
 
+READ_BYTES: Final = 64 * 1024
+"""What a pipe holds. For a much larger buffer each read would map memory."""
+
 
 class Word(IntEnum):
-    """What a leader says, and what follows the run's number. Those that say so also stand in a journal."""
+    """What a leader says, and what it is about. Those that say so also stand in a journal."""
 
     TIME = 0
-    """Milliseconds since 1970; for all runs. Also in a journal."""
+    """Milliseconds since 1970: in a journal alone."""
     LOAD = 1
     """The fields of `Stored`."""
     DROP = 2
@@ -130,14 +135,12 @@ class Failed(NamedTuple):
     why: str
 
 
-def pack(value: Any) -> bytes:
-    """Any of these as bytes, however large."""
-    packed: bytes = msgpack.packb(value, unicode_errors="surrogatepass", default=_big)
-    return packed
+pack: Final = pack_state
+"""Any of these as bytes."""
 
 
 def unpack(data: bytes | bytearray) -> Any:
-    """The inverse."""
+    """The inverse, however large they are."""
     return msgpack.unpackb(data, use_list=False, strict_map_key=False, unicode_errors="surrogatepass", ext_hook=_int)
 
 
@@ -152,10 +155,6 @@ def frames(held: bytearray) -> Iterator[Any]:
     while len(held) >= 8 and len(held) >= (end := 8 + int.from_bytes(held[:8], "big")):
         yield unpack(held[8:end])
         del held[:end]
-
-
-def _big(value: int) -> msgpack.ExtType:
-    return msgpack.ExtType(1, value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True))
 
 
 def _int(_: int, data: bytes) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The main loop of a host process: frames on a socket, the running call in shared memory, and log lines."""
+"""The main loop of a host process: frames in two pipes, the running call in shared memory, and log lines."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ import logging
 import mmap
 import os
 import resource
+import select
 import signal
-import socket
 import sys
 import time
 from itertools import count
 from typing import Final
 
 from replicas.classes.host import Host
-from replicas.classes.host_messages import BOARD, MAKING, Key, frame, frames
+from replicas.classes.host_messages import BOARD, MAKING, READ_BYTES, Key, frame, frames
 from replicas.classes.library import Clock
 
 __all__ = ["main"]
@@ -47,10 +47,12 @@ class _Lines(io.TextIOBase):
         return 2
 
 
-def main(link_number: int, board_number: int, path: list[str]) -> None:
+def main(told: int, says: int, board_number: int, path: list[str]) -> None:
     """Serves until its replica has gone. `path`: where the program that brought the classes has its packages."""
-    link, board = socket.socket(fileno=link_number), mmap.mmap(board_number, BOARD.size)
-    link.set_inheritable(False)
+    board, answers, news = mmap.mmap(board_number, BOARD.size), os.fdopen(says, "wb"), select.poll()
+    news.register(told, select.POLLIN)
+    os.set_inheritable(told, False)
+    os.set_inheritable(says, False)
     _settle_in(path)
     serials = count(1)
 
@@ -63,15 +65,16 @@ def main(link_number: int, board_number: int, path: list[str]) -> None:
     host, held, pid = Host(clock, begins, is_alone=True), bytearray(), os.getpid()
     while os.getpid() == pid:  # a method may fork
         begins(0, MAKING, "")
-        with contextlib.suppress(BlockingIOError):
-            came = link.recv(256 * 1024, socket.MSG_DONTWAIT if host.due else 0)
+        if not host.due or news.poll(0):
+            came = os.read(told, READ_BYTES)
             if not came:
                 break
             held += came
             for message in frames(held):
                 host.step(message)
         if host.due:
-            link.sendall(frame(host.take()))
+            answers.write(frame(host.take()))
+            answers.flush()
     os._exit(0)  # whatever threads a method has left
 
 

@@ -9,12 +9,11 @@ import mmap
 import os
 import select
 import signal
-import socket
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.classes.host_messages import BOARD, MAKING, Done, Failed, frame, frames
+from replicas.classes.host_messages import BOARD, MAKING, READ_BYTES, Done, Failed, frame, frames
 from replicas.daemon.log_output import LogLimiter, log
 from replicas.daemon.memory_files import memory_file
 
@@ -36,9 +35,9 @@ LINES_PER_LOOK_MAX: Final = 500
 
 
 MAIN: Final = (
-    "import sys; _, link, board, count, *paths = sys.argv; sys.path[:0] = paths[: int(count)];"
+    "import sys; _, told, says, board, count, *paths = sys.argv; sys.path[:0] = paths[: int(count)];"
     " from replicas.classes.host_process import main; del sys.path[: int(count)];"
-    " main(int(link), int(board), paths[int(count) :])"
+    " main(int(told), int(says), int(board), paths[int(count) :])"
 )
 
 
@@ -91,8 +90,16 @@ class Hosts:
             self._loop.call_soon(said, Failed(0, MAKING, "internal", f"has no host: none can be started ({error})"))
 
 
+def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[int, int]:
+    """Each of its ends is closed with one of those."""
+    ends = os.pipe()
+    reader.callback(os.close, ends[0])
+    writer.callback(os.close, ends[1])
+    return ends
+
+
 class _Process:
-    """One host."""
+    """One host. It has a pipe for each way: the reader of a socket is also woken when the other end reads."""
 
     def __init__(
         self, loop: Loop, environment: tuple[str, ...], said: Callable[[Done | Failed], None], slow: Callable[..., None]
@@ -107,46 +114,48 @@ class _Process:
         own = [one for one in sys.path if one and (python == sys.executable or not one.startswith(sys.base_prefix))]
         variables = {name: one for name, one in os.environ.items() if not name.startswith(("DTHREADING_", "NOTIFY_"))}
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
-            self._link, link = socket.socketpair()
-            ours.enter_context(self._link)
-            theirs.enter_context(link)
+            told, self._tells = _pipe(theirs, ours)
+            self._hears, says = _pipe(ours, theirs)
             theirs.callback(os.close, board := memory_file())
             os.ftruncate(board, BOARD.size)
             self._board = ours.enter_context(mmap.mmap(board, BOARD.size))
             self._process = subprocess.Popen(  # noqa: S603 - who may add classes is trusted
-                [python, "-P", "-c", MAIN, str(link.fileno()), str(board), str(len(own)), *own, *(path or own)],
+                [python, "-P", "-c", MAIN, *map(str, (told, says, board, len(own))), *own, *(path or own)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                pass_fds=[link.fileno(), board],
+                pass_fds=[told, says, board],
                 env={**variables, "PYTHONHASHSEED": "0"},
                 process_group=0,
             )
             assert self._process.stdout is not None
             self._output = ours.enter_context(self._process.stdout).fileno()
             self._files = ours.pop_all()
-        self._link.setblocking(False)
-        os.set_blocking(self._output, False)
-        loop.sockets.watch(self._link.fileno(), select.EPOLLIN, self._ready)
+        for descriptor in self._tells, self._hears, self._output:
+            os.set_blocking(descriptor, False)
+        loop.sockets.watch(self._hears, select.EPOLLIN, self._ready)
         loop.add_reader(self._output, self._printed)
         self._timer = loop.call_later(LOOK_S, self._look)
 
     def send(self) -> None:
         """As much as it takes now."""
-        if self._is_over:
+        if self._is_over or not self.unsent:
             return
-        with contextlib.suppress(OSError):  # it is full; or it has ended, as reading will show
-            while self.unsent:
-                del self.unsent[: self._link.send(self.unsent)]
-        if self._is_full != bool(self.unsent):
-            self._is_full = not self._is_full
-            self._loop.sockets.watch_for(self._link.fileno(), select.EPOLLIN | select.EPOLLOUT * self._is_full)
-
-    def _ready(self, events: int) -> None:
-        if events & select.EPOLLOUT:
-            self.send()
         try:
-            came = self._link.recv(256 * 1024)
+            del self.unsent[: os.write(self._tells, self.unsent)]
+        except BlockingIOError:
+            pass
+        except OSError:  # it has ended, as reading will show
+            self.unsent.clear()
+        if self.unsent:
+            self._loop.add_writer(self._tells, self.send)
+        elif self._is_full:
+            self._loop.remove_writer(self._tells)
+        self._is_full = bool(self.unsent)
+
+    def _ready(self, _: int) -> None:
+        try:
+            came = os.read(self._hears, READ_BYTES)
             self._held += came
             messages = [Done(*one) if len(one) == len(Done._fields) else Failed(*one) for one in frames(self._held)]
         except BlockingIOError:
@@ -161,7 +170,7 @@ class _Process:
 
     def _printed(self) -> None:
         try:
-            came = os.read(self._output, 65536)
+            came = os.read(self._output, READ_BYTES)
         except BlockingIOError:
             return
         if not came:
@@ -182,7 +191,7 @@ class _Process:
         self._looks = self._looks + 1 if serial == self._serial and run else 0
         self._serial, self._lines = serial, 0
         most_s = METHOD_S_MAX * (8 if tuple(key) == MAKING else 1)
-        if self._process.poll() is not None:  # a child of its own may keep the socket open
+        if self._process.poll() is not None:  # a child of its own may keep the pipe open
             self._died()
         elif self._looks * LOOK_S >= most_s:
             self.end()
@@ -214,7 +223,8 @@ class _Process:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._printed()
         self._loop.remove_reader(self._output)
-        self._loop.sockets.forget(self._link.fileno())
+        self._loop.remove_writer(self._tells)
+        self._loop.sockets.forget(self._hears)
         self._files.close()
         try:
             self._process.wait(0.05)

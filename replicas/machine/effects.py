@@ -22,8 +22,13 @@ class Effects:
     Nearly every entry brings replies and nothing else, so all else has its defaults here, and costs nothing to make.
     """
 
+    news: Sequence[tuple[Replicated, int, Any]] = _NOTHING
+    """What hosts of users' objects are to hear: (object, word, about)."""
+    ran: tuple[Ran, bool] | None = None
+    """What a host has run, and whether that has counted."""
+
     is_plain = True
-    """Whether there is nothing but replies. Whoever sets one of the following clears this."""
+    """Whether there is nothing but those and replies. Whoever sets one of the following clears this."""
     opened: Sequence[tuple[int, bytes]] = _NOTHING
     """(session, nonce): opened, now or before."""
     resumed: Sequence[int] = _NOTHING
@@ -48,10 +53,6 @@ class Effects:
 
     forced: Forced | None = None
     """What an operator has taken from whom."""
-    news: Sequence[tuple[Replicated, int, Any]] = _NOTHING
-    """What hosts of users' objects are to hear: (object, word, about)."""
-    ran: tuple[Ran, bool] | None = None
-    """What a host has run, and whether that has counted."""
     is_adopted = False
     """The whole state is another one."""
 

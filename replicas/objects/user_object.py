@@ -36,11 +36,11 @@ class Ran(NamedTuple):
     object: int
     after: tuple[int, ...]
     """The name of the state that it goes on from."""
-    name: tuple[int, ...]
+    name: tuple[int, int, int]
     """That of the state which it leaves. No two have the same."""
     calls: tuple[bytes, ...]
     """Frames of clients that are in the log by this alone. They are applied first, whether it counts or not."""
-    steps: tuple[tuple[Any, ...], ...]
+    steps: tuple[tuple[int, Key, Any], ...]
     change: bytes
     part: int
     """A large change comes in several entries: so many have come before."""

@@ -3,7 +3,7 @@
 
 A call goes to a host as it comes, and into the log together with its outcome: one entry, for all that a host has run in
 one go. A host goes on from its own last state, ahead of the log. When an entry has not counted, or something else has
-changed the object, the host begins anew from what the log has. Nothing here is needed for safety: see `objects/custom`.
+changed the object, the host begins anew from what the log has. Nothing here is needed for safety: see `UserObject`.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class _Call(NamedTuple):
     """One that a host has and the state has not."""
 
     body: bytes
-    call: Call
+    arguments: tuple[Any, ...]
     reading: Any
     """Who asks, if it is a confirmed read."""
 
@@ -61,7 +61,6 @@ class _Host:
         self.number = number
         self.environment = environment
         self.runs: dict[int, _Run] = {}
-        self.told_ms = -1
 
 
 class _Run:
@@ -105,6 +104,8 @@ class Executor:
         self._propose, self._tell, self._answer = propose, tell, answer
         self.now_ms = 0
         self.alarms = Timers()
+        self._idle = Timers()
+        """When to look whether an object still needs its host. Nobody wakes up for that."""
         self._machine: Machine | None = None
         self._ballot = (0, 0)
         self._numbers = count(1)
@@ -129,7 +130,8 @@ class Executor:
         readings = [one.reading for run in self._runs.values() for one in run.calls.values() if one.reading]
         for number in self._hosts:
             self._tell(number, None)
-        self._machine, self._runs, self._hosts, self._open, self.alarms = None, {}, {}, {}, Timers()
+        self._machine, self._runs, self._hosts, self._open = None, {}, {}, {}
+        self.alarms, self._idle = Timers(), Timers()
         return readings
 
     # --- what comes
@@ -151,42 +153,60 @@ class Executor:
         if known.operations[call.operation].misfit(call.arguments) is not None:
             return False
         run, key = self._run_of(known), (call.session, call.call_slot, call.number)
-        if key not in run.calls:
-            run.calls[key] = _Call(body, call, reading)
-            self._hand(run, *_asked(key, run.calls[key]))
-        elif reading is not None:  # asked again, on another connection
-            return False
+        if key in run.calls:
+            return reading is None  # else it is asked again, on another connection
+        run.calls[key] = _Call(body, call.arguments, reading)
+        if run.host is None:
+            self._go_on(run)
+        else:
+            self._ask(run, key, call.arguments, is_read=reading is not None)
         return True
 
     def applied(self, effects: Effects) -> None:
         """An entry was applied that concerns users' objects."""
         if self._machine is None:
             return
-        runs = {known.number: self._run_of(known) for known, _, _ in effects.news if isinstance(known, UserObject)}
+        runs = {}
         for known, word, about in effects.news:
-            run = runs[known.number]
+            if word == Word.CALL and about.queue is None:  # the same entry has answered it
+                continue
+            assert isinstance(known, UserObject)
+            run = runs[known.number] = self._run_of(known)
             if word == Word.DROP:
                 self._stop(run)
                 run.due_ms, run.rests_until_ms = run.known.due_ms, 0
             elif word != Word.CALL:
                 self._say(run, word, about)
-            elif about.queue is not None and key_of(about) not in run.calls:
-                self._say(run, word, key_of(about), *(*about.payload, True)[:3], False)
+            elif key_of(about) not in run.calls:
+                self._ask(run, key_of(about), about.payload)
         if effects.ran is not None and (number := effects.ran[0].object) in self._runs:
             runs[number] = self._runs[number]
             self._landed(runs[number], *effects.ran)
         for run in runs.values():
-            self._go_on(run)
+            if run.host is None:
+                self._go_on(run)
+
+    @property
+    def has_objects(self) -> bool:
+        """Whether `tick` may have something to do."""
+        return bool(self._runs)
 
     def tick(self) -> None:
         """Time has passed."""
         for number in self.alarms.take(self.now_ms):
             run = self._runs[number]
-            if self.now_ms >= run.used_ms + IDLE_MS and not (run.known.waiting or run.calls or run.flying):
-                self._stop(run)
             if run.host is not None:
                 self._ring(run)
             self._go_on(run)
+        for number in self._idle.take(self.now_ms):
+            run = self._runs[number]
+            if run.known.waiting or run.calls or run.flying:
+                run.used_ms = self.now_ms
+            if self.now_ms < run.used_ms + IDLE_MS:
+                self._idle.set(number, run.used_ms + IDLE_MS)
+            else:
+                self._stop(run)
+                self._go_on(run)
 
     def host_said(self, number: int, message: Done | Failed) -> None:
         """A host has run something, or is no more."""
@@ -202,7 +222,7 @@ class Executor:
                 self._log(run, message)
             if message.seen and run.flying:
                 run.flying[run.state] += message.seen
-            else:
+            elif message.seen:
                 self._show(run, message.seen)
             self._go_on(run)
 
@@ -232,25 +252,19 @@ class Executor:
             run = self._runs[known.number] = _Run(known)
         return run
 
-    def _hand(self, run: _Run, *message: Any) -> None:
-        if run.host is None:
-            self._go_on(run)
-        else:
-            self._say(run, *message)
+    def _ask(self, run: _Run, key: Key, arguments: tuple[Any, ...], *, is_read: bool = False) -> None:
+        """Hands on a call, behind what is due."""
+        if run.host is not None:
+            run.used_ms = self.now_ms
+            if run.due_ms is not None and self._is_due(run):
+                self._ring(run)
+            waits = len(arguments) == 2 or arguments[2]
+            self._say(run, Word.CALL, key, arguments[0], arguments[1], waits, is_read)
 
     def _say(self, run: _Run, word: int, *about: Any) -> None:
         """To its host, if it has one: the next one hears all that matters when it loads the object."""
-        host = run.host
-        if host is None:
-            return
-        if host.told_ms != self.now_ms:
-            host.told_ms = self.now_ms
-            self._tell(host.number, (Word.TIME, 0, self.now_ms))
-        if word == Word.CALL:
-            run.used_ms = self.now_ms
-            if self._is_due(run):
-                self._ring(run)
-        self._tell(host.number, (word, run.number, *about))
+        if run.host is not None:
+            self._tell(run.host.number, (word, run.number, self.now_ms, about))
 
     def _is_due(self, run: _Run) -> bool:
         return run.due_ms is not None and max(run.due_ms, run.rests_until_ms) <= self.now_ms
@@ -264,16 +278,14 @@ class Executor:
     def _go_on(self, run: _Run) -> None:
         """Gives it to a host if there is something to do, and sets its alarm."""
         known = run.known
-        by_itself = bool(known.missed or known.journal)
         if run.host is None and not run.flying:
+            by_itself = bool(known.missed or known.journal)
             run.due_ms = None if known.fault is not None else known.due_ms
             is_time = self._is_due(run) or (by_itself and run.rests_until_ms <= self.now_ms)
             if run.calls or (known.fault is None and (known.waiting or run.poison or is_time)):
                 self._begin(run)
         times = [] if run.due_ms is None else [max(run.due_ms, run.rests_until_ms)]
         if run.host is not None:
-            idle_ms = run.used_ms + IDLE_MS
-            times.append(idle_ms if idle_ms > self.now_ms else self.now_ms + IDLE_MS)
             times += [run.asks_ms] if run.asks_ms is not None else []
         elif run.flying:
             times = []
@@ -281,7 +293,7 @@ class Executor:
             times.append(run.rests_until_ms)
         elif not times:
             del self._runs[known.number]
-        self.alarms.set(known.number, min(times, default=None))
+        self.alarms.set(known.number, min(times) if times else None)
 
     def _begin(self, run: _Run) -> None:
         """From what the log has."""
@@ -302,13 +314,14 @@ class Executor:
         host = run.host = self._host_for(definition.environment)
         run.number, run.used_ms = next(self._numbers), self.now_ms
         host.runs[run.number] = run
+        self._idle.set(known.number, self.now_ms + IDLE_MS)
         self._say(run, Word.LOAD, *known.for_host())
         for session in known.missed:
             self._say(run, Word.LEFT, session)
         self._ring(run)
         for key, one in run.calls.items():
             if known.waiting.find(*key) is None:
-                self._say(run, *_asked(key, one))
+                self._ask(run, key, one.arguments, is_read=one.reading is not None)
 
     def _host_for(self, environment: tuple[str, ...]) -> _Host:
         host = self._open.get(environment)
@@ -325,9 +338,13 @@ class Executor:
             return
         self._say(run, Word.DROP)
         del host.runs[run.number]
-        run.host = run.asks_ms = run.slow = None
+        self._part(run)
         if not host.runs and (self._open.get(host.environment) is not host or self.now_ms >= run.used_ms + IDLE_MS):
             self._end(host)
+
+    def _part(self, run: _Run) -> None:
+        run.host = run.asks_ms = run.slow = None
+        self._idle.set(run.known.number, None)
 
     def _end(self, host: _Host) -> None:
         del self._hosts[host.number]
@@ -339,7 +356,7 @@ class Executor:
         """Whose fault it is hears of it, and all else goes on elsewhere. Where a host cannot be started, all hear."""
         self._end(host)
         for run in host.runs.values():
-            run.host = run.asks_ms = run.slow = None
+            self._part(run)
             if failure.run == run.number or (not failure.run and failure.code):
                 self._blame(run, failure.key, failure.code, failure.why)
         for run in host.runs.values():
@@ -372,25 +389,22 @@ class Executor:
         return bool(steps)
 
     def _log(self, run: _Run, done: Done) -> None:
-        keys = dict.fromkeys([key for _, key, _ in done.steps if key in run.calls])
-        calls = tuple([run.calls[key].body for key in keys])
-        starts = range(0, len(done.change) or 1, PART_BYTES)
+        bodies = {key: run.calls[key].body for _, key, _ in done.steps if key in run.calls}
         entries: dict[tuple[int, ...], bytes] = {}
-        after = name = run.state
-        number, rest = run.known.number, (done.now_ms, done.due_ms, done.listens, done.trouble)
-        for part, start in enumerate(starts):
-            name, is_whole = (*self._ballot, next(self._numbers)), start == starts[-1]
-            ending = (calls, tuple(done.steps)) if is_whole else ((), ())
+        number, after, rest = run.known.number, run.state, (done.now_ms, done.due_ms, done.listens, done.trouble)
+        for start in range(0, len(done.change) or 1, PART_BYTES):
+            name, is_whole = (*self._ballot, next(self._numbers)), start + PART_BYTES >= len(done.change)
+            calls, steps = (tuple(bodies.values()), tuple(done.steps)) if is_whole else ((), ())
             change = done.change[start : start + PART_BYTES]
-            entries[name] = codec.encode(Ran(number, after, name, ending[0], ending[1], change, part, is_whole, *rest))
+            entries[name] = codec.encode(Ran(number, after, name, calls, steps, change, len(entries), is_whole, *rest))
             after = name
         if len(entries[after]) > COMMAND_BYTES_MAX:
             self._stop(run)
             self._blame(run, MAKING, "limit", f"makes an entry of more than {COMMAND_BYTES_MAX} bytes")
             return
         run.state = after
-        for name, body in entries.items():
-            run.flying[name] = []
+        for state, body in entries.items():
+            run.flying[state] = []
             self._propose(body)
 
     def _landed(self, run: _Run, ran: Ran, counts: bool) -> None:
@@ -413,16 +427,12 @@ class Executor:
             if (one := run.calls.pop(key, None)) is not None:
                 self._answer(one.reading, answer)
                 if run.known.waiting.find(*key) is not None:  # a copy has come through the log meanwhile
-                    self._say(run, *_asked(key, one._replace(reading=None)))
-
-
-def _asked(key: Key, one: _Call) -> tuple[Any, ...]:
-    return Word.CALL, key, *(*one.call.arguments, True)[:3], one.reading is not None
+                    self._ask(run, key, one.arguments)
 
 
 def _title(run: _Run, key: Key) -> str:
     """What runs under that key, for people."""
     cls, waiter = str(run.known.arguments[0]).rpartition(".")[2], run.known.waiting.find(*key)
     if key in run.calls or waiter is not None:
-        return f"{cls}.{(run.calls[key].call.arguments if waiter is None else waiter.payload)[0]}()"
+        return f"{cls}.{(run.calls[key].arguments if waiter is None else waiter.payload)[0]}()"
     return f"{cls}()" if key == MAKING else f"a method of {cls} with @{'at' if key == AT else 'left'}"

@@ -17,6 +17,7 @@ from replicas.classes.host_messages import MAKING, Failed
 from replicas.classes.library import Clock
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
+from replicas.replica.executor import IDLE_MS
 from replicas.replica.peer_messages import Ask
 from tests.classes.bench import module_of
 from tests.replica.harness import TTL_MS, Group
@@ -220,6 +221,23 @@ def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
     boxes.replicas[boxes.at].host_said(host, Failed(0, MAKING, "internal", "has no host"))
     boxes.pass_ms(1_000)
     assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
+
+
+def test_a_host_ends_when_nobody_has_called_for_long_and_the_next_goes_on(boxes: Boxes) -> None:
+    def hosts_at(wall_ms: int) -> int:
+        boxes.replicas[boxes.at]._wall = lambda: wall_ms
+        boxes.pass_ms(100)
+        boxes.hand()
+        return len(boxes.hosts)
+
+    for call_slot, wall_ms in enumerate((IDLE_MS, IDLE_MS * 3 // 2)):
+        assert hosts_at(wall_ms) == call_slot
+        boxes.call(call_slot, "call", "put", call_slot)
+        boxes.run()
+    assert (hosts_at(IDLE_MS * 2), hosts_at(IDLE_MS * 5 // 2)) == (1, 0)
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert boxes.answers()[9] == [0, 1]
 
 
 def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes) -> None:

@@ -40,6 +40,9 @@ WILD = """
             return len(bytes(1 << 42))
         def grows(self):
             self.count, self.noise = 100, os.urandom(17 << 20)
+        def swap(self, noise):
+            before, self.noise = getattr(self, "noise", b""), noise
+            return before
         def holds(self, gate):
             self.count += 100
             pathlib.Path(gate).touch()
@@ -99,6 +102,13 @@ def test_a_poison_call_hurts_itself_alone(program: Program) -> None:
     ):
         assert asked(program, f"wild.{method}()").startswith(told)
         assert asked(program, "wild.add(), other.add()") == f"({count}, {count})"
+
+
+def test_what_is_larger_than_a_pipe_goes_to_a_host_and_back(program: Program) -> None:
+    """As an argument, a change, the state for the next host, and an answer."""
+    assert asked(program, "wild.swap(noise := os.urandom(3 << 20))") == "b''"
+    assert asked(program, "wild.exits()").startswith("RuntimeError")
+    assert asked(program, "wild.swap(b'') == noise") == "True"
 
 
 def test_what_methods_say_is_in_the_log_with_the_objects_name(group: Group, program: Program) -> None:
