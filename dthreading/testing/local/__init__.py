@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group inside the test's process, with a clock that the test moves, and other processes that threads play."""
 
-from dthreading.testing.local.local_client import LocalClient
+from dthreading.testing.local.clients import LocalClient
 from dthreading.testing.local.local_group import LocalGroup, group
 
 __all__ = ["LocalClient", "LocalGroup", "group"]

@@ -24,9 +24,9 @@ from dthreading import config
 from dthreading.connection import runtime
 from dthreading.primitives import process_records
 from dthreading.testing.local.class_host import Hosting
+from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
 from dthreading.testing.local.current_client import CurrentClient
-from dthreading.testing.local.local_client import CLUSTER, LocalClient
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 
