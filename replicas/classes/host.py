@@ -93,7 +93,7 @@ class Host:
             steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Word.CALL]
             run.pending.clear()
             trouble = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
-            return Done(run.number, steps, b"", (), self._now_ms, None, False, False, trouble)
+            return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, trouble)
         loaded = instance.image.loaded
         loaded.enter()
         instance.begin()
@@ -118,14 +118,10 @@ class Host:
             is_as_made = loaded.is_pure and not instance.has_changed
             change = pack(Change(run.written_by, is_as_made, *instance.image.change()))
         asks_again = bool(instance.waiting) and not loaded.is_pure
-        said = instance.steps, change, instance.seen, self._now_ms, instance.due_ms, asks_again
+        said = instance.steps, change, instance.seen, self._clock.time_ms(), instance.due_ms, asks_again
         instance.has_changed = False
         instance.steps, instance.seen = [], []
         return Done(run.number, *said, bool(instance.methods.left), instance.trouble)
-
-    @property
-    def _now_ms(self) -> int:
-        return int(self._clock.time() * 1000 + 0.01)
 
     # --- from the log to an instance
 

@@ -44,6 +44,10 @@ class Clock:
         self._last = max(self._last, self._own() + self._ahead_s)
         return self._last
 
+    def time_ms(self) -> int:
+        """What was told in milliseconds comes back as that."""
+        return int(self.time() * 1000 + 0.01)
+
     def time_ns(self) -> int:
         """As `time.time_ns`."""
         return int(self.time() * 1e6) * 1000
