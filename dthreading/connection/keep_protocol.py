@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's leave to keep a lock in this process: how it is asked for, and when it is given back.
+"""The group's leave to keep a lock or semaphore in this process: how it is asked for, and when it is given back.
 
 To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own. Who
 is inside meanwhile is the matter of `primitives/kept_locks.py`.
@@ -37,7 +37,7 @@ class KeepProtocol:
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
         self.fence = 0
-        """That of the session's hold, once the group has given it."""
+        """That of the session's hold, once the group has given it. A semaphore has none, and answers the token."""
         self.is_closed = False
         """Invariant: once True, always."""
         self._client, self._service, self.clock = client, client._service, client._clock
@@ -82,13 +82,13 @@ class KeepProtocol:
         else:
             self.close()
 
-    def _give_back(self, thread: int) -> None:
-        """The group's hold is that thread's from now on; with 0 it ends. Said before whatever the caller says next."""
+    def _give_back(self, held: int) -> None:
+        """`held`: by which thread, or how many permits; 0: nothing. Said before whatever the caller says next."""
         if self._is_given_back or os.getpid() != self._pid:
             return
         service = self._service
         if self.fence:
-            call = PendingCall(self._call.target, "give_back", (self._token, thread), RELEASE)
+            call = PendingCall(self._call.target, "give_back", (self._token, held), RELEASE)
             call.within, call.unwaited = self._session.id, True
             try:
                 self._session.begin(call)

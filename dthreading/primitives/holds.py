@@ -14,12 +14,9 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-from dthreading.primitives.process_records import Record, is_own, outliving
+from dthreading.primitives.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["USES", "Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
-
-USES: Final = 50
-"""After so many in a row the process asks to keep a lock. Fewer are not worth it."""
+__all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
 
 
 class Hold(NamedTuple):
@@ -34,10 +31,10 @@ class Hold(NamedTuple):
     """Of an RLock: levels below those, which nobody but this process need know of."""
 
 
-class Holds(Record):
+class Holds(KeepableRecord):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "anybody", "counted_since", "inherited", "local", "unwound", "uses_left", "uses_needed")
+    __slots__ = ("_by_thread", "anybody", "inherited", "unwound")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -50,14 +47,6 @@ class Holds(Record):
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
-        self.local: Any = None
-        """The `KeptLock`, while this process keeps the lock. Who holds it there comes on record when that closes."""
-        self.uses_needed, self.uses_left = USES, 1
-        self.counted_since = float("-inf")
-
-    def count_anew(self) -> None:
-        """The uses so far are no reason to keep it."""
-        self.uses_left = self.uses_needed
 
     def local_for(self, thread: int) -> Any:
         """The `KeptLock`, unless `thread` has a hold of the group to end first, lost or not."""
@@ -90,7 +79,6 @@ class Holds(Record):
             outliving.add(self)
 
     def note_once(self, holds: Iterator[tuple[int, Hold]]) -> None:
-        """The same for several threads that share `holds`: one step, so that none notes what is released by then."""
         self._by_thread.update(holds)
         if self._by_thread and self._outlives_proxies:
             outliving.add(self)
@@ -104,11 +92,6 @@ class Holds(Record):
             outliving.discard(self)
             if self._by_thread and self._outlives_proxies:
                 outliving.add(self)
-
-    def stop_keeping(self) -> None:
-        if (local := self.local) is not None:
-            local.close()
-        self.local, self.uses_left, self.counted_since = None, 1, float("-inf")
 
     def leave_to_parent(self, forker: int) -> None:
         self.stop_keeping()

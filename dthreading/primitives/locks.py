@@ -44,7 +44,7 @@ class Lock(Ownable):
             thread = runtime.thread_token()
             if (local := self._proxy_holds.local_for(thread)) is not None:
                 return self._acquire_local(local, thread, 0, blocking, timeout)
-        return self._acquire(blocking, timeout)
+        return self._ask_to_acquire(blocking, timeout)
 
     def release(self) -> None:
         """Free the lock; any thread of any process may.
@@ -136,10 +136,10 @@ class RLock(Ownable):
                     return self._acquire_local(local, thread, 0, blocking, timeout)
         hold = self._own_hold()
         if hold is None or (hold.left >= hold.depth and not self._is_owned()):
-            return self._acquire(blocking, timeout)
+            return self._ask_to_acquire(blocking, timeout)
         self._check_valid(hold)  # deeper into a lock that was lost: no
         if hold.left:  # by the group's word alone this is one level or two
-            return self._acquire(blocking, timeout, hold.session)
+            return self._ask_to_acquire(blocking, timeout, within=hold.session)
         thread = runtime.thread_token()
         try:
             self._proxy_holds.note(thread, hold._replace(inner=hold.inner + 1))

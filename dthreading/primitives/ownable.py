@@ -7,8 +7,6 @@ back; what a lease took is never used in silence (LockLost); `with` never hides 
 
 from __future__ import annotations
 
-import _thread
-import functools
 from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading.connection import runtime
@@ -17,12 +15,12 @@ from dthreading.connection.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives import naming
 from dthreading.primitives.holds import Hold, Holds, generation, is_in_fork, is_inherited
-from dthreading.primitives.kept_locks import ANYBODY, KeptLock, consider
+from dthreading.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock, Turn
 from dthreading.primitives.naming import name_given, private_site
 from dthreading.primitives.positional_name import not_taken
 from dthreading.primitives.process_records import record_of
 from dthreading.primitives.proxy import FOR_EVER_S, local_class_of
-from dthreading.primitives.with_statement import STRIKES_MAX, Entered
+from dthreading.primitives.with_statement import STRIKES_MAX
 from dthreading.session.calls import ACQUIRE, READ, REENTER, TRY_ACQUIRE, TRY_REENTER
 from dthreading.wire.messages import Lifetime
 
@@ -34,7 +32,7 @@ if TYPE_CHECKING:
 __all__ = ["Ownable"]
 
 
-class Ownable(Entered):
+class Ownable(Keepable):
     """What Lock and RLock share, and what a Condition needs of either."""
 
     __slots__ = (
@@ -81,7 +79,7 @@ class Ownable(Entered):
         self._local_begin()
 
     def _proxy_be(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
-        Entered._proxy_be(self, named, arguments)  # noqa: SLF001 - not by `super`, which takes longer
+        Keepable._proxy_be(self, named, arguments)  # noqa: SLF001 - not by `super`, which takes longer
         self._proxy_born = generation()
 
     def _proxy_on_record(self) -> None:
@@ -139,43 +137,14 @@ class Ownable(Entered):
                 f" {hold.fence} with it; somebody else may hold it now"
             )
 
-    def _acquire_local(self, local: KeptLock, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
-        """`outer`: how many levels this thread has there already."""
-        turn = (thread, _thread.allocate_lock(), outer)
-        since = local.clock() if timeout > 0 else 0.0
-        try:
-            granted = local.enter(turn, blocking, timeout)
-            if granted is not None:
-                return granted
-            if outer:
-                local.step_out(turn)
-                return self.acquire(blocking, timeout)
-            if timeout > 0:
-                timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._acquire(blocking, timeout, begun=functools.partial(local.step_out, turn))
-        except BaseException:
-            is_held = local.hands_over(turn)
-            local.step_out(turn)
-            if is_held and (hold := self._proxy_holds.of(thread)) is not None and hold.fence == local.fence:
-                self._give_back()
-            raise
+    def _undo_turn(self, local: Kept, turn: Turn) -> None:
+        if (hold := self._proxy_holds.of(turn[0])) is not None and hold.fence == local.fence:
+            self._give_back()
 
-    def _release_local(self, local: KeptLock, thread: int) -> bool:
-        """False: that thread holds nothing there."""
-        turn = local.holder(thread)
-        if turn is None:
-            return False
-        try:
-            return local.leave(turn)
-        except BaseException:
-            if local.hands_over(turn):
-                self._give_back()
-            raise
-
-    def _acquire(
-        self, blocking: bool, timeout: float, within: int = 0, begun: Callable[[], object] | None = None
+    def _ask_to_acquire(
+        self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None, *, within: int = 0
     ) -> bool:
-        """`within`: the session in which this thread holds it already. `begun`: as for `Client.call`."""
+        """`within`: the session in which this thread holds it already."""
         # The arguments were checked: by the interpreter's own lock, so its errors are those of the running version.
         thread = runtime.thread_token()
         if not blocking or timeout == 0:
@@ -195,9 +164,7 @@ class Ownable(Entered):
             hold = self._hold_in(answer)
             holds = self._proxy_holds
             holds.note(thread, hold)
-            holds.uses_left -= 1
-            if holds.uses_left <= 0:
-                consider(holds, self._proxy_pin)
+            KeptLock.consider(holds, self._proxy_pin)
             granted = True
             return granted  # noqa: RET504 - see Entered.__enter__
         except BaseException:

@@ -14,12 +14,15 @@ import sys
 import threading
 import weakref
 from collections import deque
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.thread_ids import thread_token
 from dthreading.errors import LockLost
-from dthreading.primitives.process_records import Record, is_own, outliving, record_of
+from dthreading.primitives.process_records import KeepableRecord, is_own, outliving, record_of
 from dthreading.primitives.proxy import Proxy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 __all__ = ["PARENTS", "Giving", "Taken", "Taking"]
 
@@ -37,14 +40,15 @@ class _Own(threading.local):
 
     def __init__(self, everybody: weakref.WeakValueDictionary[int, _Counts]) -> None:
         self.counts = everybody[thread_token()] = _Counts()
+        self.givings = 0
 
 
-class Taken(Record):
+class Taken(KeepableRecord):
     """How many were taken in which session. Any thread may give back what another took, so this is a count, and may err
     where threads do that.
     """
 
-    __slots__ = ("_counts", "_everybody", "_inherited", "_is_disowned", "_own", "_updating")
+    __slots__ = ("_counts", "_everybody", "_handed", "_inherited", "_is_disowned", "_own", "_updating")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -53,15 +57,54 @@ class Taken(Record):
         self._own = _Own(self._everybody)
         self._inherited = self._is_disowned = False
         self._updating = _thread.RLock()  # also for a finalizer that takes or gives in the middle of it
+        self._handed: deque[tuple[int, int]] = deque()
+        """(thread, session) of each permit that was held when a keeping ended, until it is counted."""
 
     def note(self, session: int, n: int = 1) -> None:
         """The calling thread has taken `n` in that session."""
         with self._updating:
-            if not self._counts:
-                self._is_disowned = False
+            self._count_handed()
+            self._count(self._own.counts, session, n)
+
+    def note_once(self, holds: Iterator[tuple[int, int]]) -> None:
+        self._handed.extend(holds)
+        if self._handed:
+            outliving.add(self)
+
+    def _count_handed(self) -> None:
+        while self._handed:
+            thread, session = self._handed.popleft()
+            self._count(self._everybody.get(thread, _Counts()), session, 1)
+
+    def _count(self, own: _Counts, session: int, n: int) -> None:
+        if not self._counts:
+            self._is_disowned = False
+        for counts in (self._counts, own):
+            counts[session] = counts.get(session, 0) + n
+        if self._outlives_proxies:
+            outliving.add(self)
+
+    def has_own(self) -> bool:
+        """Whether the calling thread has something of the group, lost or not."""
+        return bool(self._own.counts and self._counts)
+
+    @property
+    def givings(self) -> int:
+        """How often the calling thread has begun to give something back to the group."""
+        return self._own.givings
+
+    def forget(self, session: int) -> None:
+        """One that the calling thread was given in that session was lost before it could be used."""
+        with self._updating:
+            self._count_handed()
             for counts in (self._counts, self._own.counts):
-                counts[session] = counts.get(session, 0) + n
-            if self._outlives_proxies:
+                _lessen(counts, session, 1)
+            self._let_go()
+
+    def _let_go(self) -> None:
+        if not self._counts:
+            outliving.discard(self)
+            if self._handed:
                 outliving.add(self)
 
     def given_back(self, n: int) -> dict[int, int]:
@@ -69,7 +112,9 @@ class Taken(Record):
         are those that may be lost. 0 stands for what was not taken here. They are off the record then.
         """
         given: dict[int, int] = {}
+        self._own.givings += 1
         with self._updating:
+            self._count_handed()
             own = self._own.counts
             latest = [(session, own[session]) for session in sorted(own, reverse=True)]
             earliest = [(session, n) for session in sorted(self._counts)]
@@ -80,8 +125,7 @@ class Taken(Record):
                 if taken:
                     given[session] = given.get(session, 0) + taken
                     n -= taken
-            if not self._counts:
-                outliving.discard(self)
+            self._let_go()
         if n:
             given[0] = n
         return given
@@ -93,14 +137,21 @@ class Taken(Record):
         self._is_disowned = True
 
     def has(self, session: int) -> bool:
-        return session in self._counts
+        return session in self._counts or any(session == other for _, other in list(self._handed))
 
     def takers(self, session: int) -> dict[int, int]:
+        if self._handed and self._updating.acquire(blocking=False):  # else whoever has it is about to count them
+            try:
+                self._count_handed()
+            finally:
+                self._updating.release()
         takers = {token: count for token, counts in list(self._everybody.items()) if (count := counts.get(session))}
         # They add up to more once a thread has given back what another took: then nobody knows whose the rest are.
         return takers if sum(takers.values()) <= self._counts.get(session, 0) and not self._is_disowned else {}
 
     def forget_all(self) -> None:
+        self.stop_keeping()
+        self._handed.clear()
         self._counts.clear()
         outliving.discard(self)
 
@@ -113,6 +164,8 @@ class Taken(Record):
 
     def leave_to_parent(self, forker: int) -> None:
         del forker  # what each thread has of its own tells more: see `_Own`
+        self.stop_keeping()
+        self._count_handed()
         self._inherited = self.unwound or not self._counts.keys().isdisjoint(self._own.counts)
         self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
         self._everybody.clear()

@@ -6,7 +6,7 @@ from __future__ import annotations
 import _thread
 import os
 import weakref
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading.connection.deadlock_reports import takers
 from dthreading.connection.runtime import client, forking_thread
@@ -14,9 +14,14 @@ from dthreading.connection.session_events import holders
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from dthreading.session.calls import Target
 
-__all__ = ["Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
+__all__ = ["USES", "KeepableRecord", "Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
+
+USES: Final = 50
+"""After so many in a row the process asks to keep a lock or semaphore. Fewer are not worth it."""
 
 
 class Record:
@@ -54,6 +59,34 @@ class Record:
         raise NotImplementedError
 
 
+class KeepableRecord(Record):
+    """That of a lock or semaphore, which the process may keep: see `kept_locks`."""
+
+    __slots__ = ("counted_since", "local", "uses_left", "uses_needed")
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self.local: Any = None
+        """The `Kept`, while this process keeps it. Who holds it there comes on record when that closes."""
+        self.uses_needed, self.uses_left = USES, 1
+        self.counted_since = float("-inf")
+
+    def count_anew(self) -> None:
+        """The uses so far are no reason to keep it."""
+        self.uses_left = self.uses_needed
+
+    def note_once(self, holds: Iterator[Any]) -> None:
+        """Threads have been granted these. Several may say so of the same: it is one step, so that none notes what is
+        released by then. It never waits.
+        """
+        raise NotImplementedError
+
+    def stop_keeping(self) -> None:
+        if (local := self.local) is not None:
+            local.close()
+        self.local, self.uses_left, self.counted_since = None, 1, float("-inf")
+
+
 R = TypeVar("R", bound=Record)
 
 outliving: Final[set[Record]] = set()
@@ -76,7 +109,8 @@ def record_of(kind: type[R], target: Target) -> R:
 
 
 def _takers(namespace: str, name: str, session: int) -> dict[int, int]:
-    records = [_known.get((kind, namespace, name)) for kind in Record.__subclasses__()]
+    kinds = (*Record.__subclasses__(), *KeepableRecord.__subclasses__())
+    records = [_known.get((kind, namespace, name)) for kind in kinds]
     return {thread: n for record in records if record is not None for thread, n in record.takers(session).items()}
 
 
@@ -96,7 +130,7 @@ def forget_all() -> None:
 
 
 def stop_keeping() -> None:
-    """All locks that this process keeps go back."""
+    """All that this process keeps goes back."""
     for record in list(_known.values()):
         record.stop_keeping()
 

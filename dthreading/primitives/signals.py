@@ -11,11 +11,12 @@ from dthreading.connection import runtime
 from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
 from dthreading.primitives.holds import generation, is_in_fork
+from dthreading.primitives.kept_locks import Keepable, Kept, KeptSemaphore, Turn
 from dthreading.primitives.permits_and_tasks import PARENTS, Taking
 from dthreading.primitives.positional_name import named_by_keyword, not_taken
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.sizes import whole
-from dthreading.primitives.with_statement import STRIKES_MAX, Entered
+from dthreading.primitives.with_statement import STRIKES_MAX
 from dthreading.session.calls import (
     ACQUIRE,
     CHANGE,
@@ -29,6 +30,7 @@ from dthreading.session.calls import (
     CallPolicy,
 )
 from dthreading.session.endings import CHANGES
+from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,6 +39,7 @@ __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
 
 
 _NOT_YET = Answer(None, 0)
+_PRIVATE = Lifetime.PRIVATE
 
 _LEFT = (
     "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
@@ -46,7 +49,7 @@ CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
 """Barrier.abort and reset: they wait for the end of an action that runs."""
 
 
-class Semaphore(Taking, Entered):
+class Semaphore(Taking, Keepable):
     """`threading.Semaphore` for all processes that use the group.
 
     Permits that a process had when it died return, unless the semaphore counts things: once any process has released
@@ -76,23 +79,57 @@ class Semaphore(Taking, Entered):
             raise ValueError("can't specify timeout for non-blocking acquire")
         seconds = timeout_in_seconds(timeout)
         waits = bool(blocking) and seconds != 0
+        limit = -1 if seconds is None else seconds
+        if self._proxy_settled and (local := self._proxy_taken.local) is not None:
+            if not self._proxy_taken.has_own() and not local.is_crowded():
+                self._acquired_in = generation()
+                return self._acquire_local(local, runtime.thread_token(), 0, waits, limit)
+            if local.fence:
+                local.close()
+        return self._ask_to_acquire(waits, limit)
+
+    def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+        arguments, policy = (blocking, runtime.thread_token()), ACQUIRE if blocking else TRY_ACQUIRE
+        seconds = None if timeout < 0 else timeout
         answer = _NOT_YET
         try:
-            arguments = (waits, runtime.thread_token())
-            answer = self._ask("acquire", arguments, ACQUIRE if waits else TRY_ACQUIRE, seconds)
+            if begun is None:
+                answer = self._ask("acquire", arguments, policy, seconds)
+            else:
+                answer = runtime.client().call(self._proxy_target, "acquire", arguments, policy, seconds, begun=begun)
             if answer.value is True:
                 self._proxy_taken.note(answer.session)
                 self._acquired_in = generation()
+                if self._proxy_target.arguments[0]:  # else it is a counter
+                    KeptSemaphore.consider(self._proxy_taken, self._proxy_pin)
             return answer.value is True
         except BaseException:
             if answer.value is True:
                 self._give_back(lambda: Semaphore.release(self))
             raise
 
-    def _check_entered(self) -> None:
+    def _undo_turn(self, local: Kept, turn: Turn) -> None:  # noqa: ARG002 - of a lock
+        if local.is_valid():
+            self._give_back(lambda: Semaphore.release(self))
+
+    def _check_entered(self) -> tuple[Any, ...]:
         if self._acquired_in not in {None, generation()}:
             # A forked child comes to the end of its parent's `with`: to release would give a permit that is still used.
             raise LockLost(_LEFT.format(self._proxy_target))
+        if not self._proxy_settled or self._proxy_target.lifetime == _PRIVATE:
+            return ()
+        local = self._proxy_taken.local
+        return self._proxy_taken.givings, local, local and local.holder(runtime.thread_token())
+
+    def _struck(self, before: tuple[Any, ...] | None) -> None:
+        # Permits have no names, so one whose release may be on its way to the group is not released again.
+        if before:
+            givings, local, turn = before
+            is_held = givings == self._proxy_taken.givings and (turn is None or local.hands_over(turn))
+        else:
+            is_held = before is None
+        if is_held:
+            self._give_back()
 
     def release(self, n: float = 1) -> None:
         """Give `n` permits, and let in as many of those who wait, in the order they came.
@@ -105,6 +142,10 @@ class Semaphore(Taking, Entered):
         """
         if n < 1:
             raise ValueError("n must be one or more")
+        if self._proxy_settled and (local := self._proxy_taken.local) is not None and local.fence:
+            if n == 1 and self._release_local(local, runtime.thread_token()):
+                return
+            local.close()
         with self._proxy_giving(whole(n)) as parts:
             while parts:
                 taken_in, count = parts[0]

@@ -3,9 +3,6 @@
 
 A holder is (session, thread); the thread is a token minted by the client and means something within its session only.
 For a Lock the thread is kept for people to see: any thread of any client may release it, as in `threading`.
-
-A session that alone knows a lock may *keep* it: it is the holder, and lets its threads take turns without a word. Any
-call recalls the lock, and waits until the keeper has given it back and said whether one of its threads is inside.
 """
 
 # ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
@@ -14,16 +11,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import PARKED, Blockers, Caller, Host, Operation, Refused, Release, Replicated, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Blockers, Caller, Host, Refused, Release, operation
+from replicas.objects.keepable import Keepable
+from replicas.objects.wait_queue import Waiter
 
 __all__ = ["Lock", "Ownable", "RLock"]
 
 
-class Ownable(Replicated):
+class Ownable(Keepable):
     """What Lock and RLock share, and what a Condition needs of either."""
-
-    excludes = True
 
     def __init__(self, host: Host, *arguments: Any) -> None:
         super().__init__(host, *arguments)
@@ -32,12 +28,11 @@ class Ownable(Replicated):
         # Invariants: the holder's session is alive. bool(waiting) implies that there is a holder. count > 0 exactly
         # when there is a holder and it is not kept. `fence` is that of the latest grant, and stays when a holder
         # releases; it is 0 when a holder was lost and nobody followed, so that whoever names the old fence hears
-        # LockLost. While it is kept `thread` is the token, and the payload of each waiter the arguments of its call.
+        # LockLost. While it is kept `thread` is the token.
         self.owner: int | None = None
         self.thread = 0
         self.count = 0
         self.fence = 0
-        self.waiting = WaitQueue(self)
 
     @operation(reads=True)
     def locked(self, call: Caller) -> bool:
@@ -61,42 +56,13 @@ class Ownable(Replicated):
         self.kept = token
         return self._take(call.session, token, 0)
 
-    @operation(since=3)
-    def give_back(self, call: Caller, token: int, thread: int) -> None:
-        """It is kept no more: `thread` of the keeper holds it, with the same fence; or with 0 nobody does."""
-        if self.owner == call.session and token and self.kept == token:
-            self._stop_keeping(thread)
-
-    def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
-        if operation.name == "give_back":
-            return operation.function(self, call, *arguments)
-        if operation.name == "keep":
-            return False
-        assert self.owner is not None
-        if not self.waiting:
-            self.host.recall(self.owner, self.kept)
-        return call.park(self.waiting, arguments)
-
-    def _stop_keeping(self, thread: int, *, lost: bool = False) -> None:
-        """The calls that were deferred happen in their order, as if they came now."""
-        deferred = list(self.waiting.unpark_all())
-        self.kept = 0
-        if thread:
-            self.thread, self.count = thread, 1
+    def _come_back(self, held: int, *, lost: bool) -> None:
+        if held:
+            self.thread, self.count = held, 1  # with the same fence
         else:
             self._pass_on()
         if lost:
             self.fence = 0
-        for waiter in deferred:
-            self.host.touch_session(waiter.session)
-            call = Caller(self, waiter.operation, waiter.session, waiter.call_slot, waiter.number)
-            try:
-                answer = waiter.operation.function(self, call, *waiter.payload)
-            except Refused as refusal:
-                waiter.refuse(refusal)
-            else:
-                if answer is not PARKED:
-                    waiter.answer(answer)
 
     def _undo_keep(self, session: int, answer: Any) -> None:
         if self.kept and self.owner == session and self.fence == answer:
@@ -174,16 +140,6 @@ class Ownable(Replicated):
         raise NotImplementedError
 
     # --- the door's hooks
-
-    def withdrawn(self, waiter: Waiter) -> None:
-        if not self.kept:
-            super().withdrawn(waiter)
-        elif waiter.operation.name == "acquire":
-            waiter.amend((False, waiter.payload[1]))  # it may be free, and then nobody has waited in vain
-
-    def dropped(self) -> None:
-        if self.kept and self.owner is not None:
-            self.host.recall(self.owner, self.kept)
 
     def session_ended(self, session: int) -> None:
         if self.owner == session:

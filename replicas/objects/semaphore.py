@@ -8,13 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Blockers, Caller, Host, Refused, operation
+from replicas.objects.keepable import Keepable
+from replicas.objects.wait_queue import Waiter
 
 __all__ = ["BoundedSemaphore", "Semaphore"]
 
 
-class Semaphore(Replicated):
+class Semaphore(Keepable):
     """`threading.Semaphore`.
 
     A session's permits (what it took less what it gave) return when it ends. But where a semaphore counts things that
@@ -23,7 +24,6 @@ class Semaphore(Replicated):
     """
 
     kind = "Semaphore"
-    excludes = True
 
     def __init__(self, host: Host, *arguments: Any) -> None:
         super().__init__(host, *arguments)
@@ -31,19 +31,19 @@ class Semaphore(Replicated):
             raise Refused("type", f"{self.kind}() takes its initial value")
         if arguments[0] < 0:
             raise Refused("value", "semaphore initial value must be >= 0")
-        # Invariants: bool(waiting) implies available == 0. taken holds live sessions with a positive count only, and
-        # nobody when the semaphore is a counter.
+        # Invariants: while permits are available nobody waits, but for one `keep`. taken holds live sessions with a
+        # positive count only, and nobody when the semaphore is a counter. A keeper has taken all.
         self.available: int = arguments[0]
         self.taken: dict[int, int] = {}
         self.is_counter = not self.available  # what nobody made cannot be taken
-        self.waiting = WaitQueue(self)
+        self.undone = 0
+        """Grants of before that were undone while it is kept. Their permits come when it is back."""
 
     @operation(undo=True, takes=True)
     def acquire(self, call: Caller, blocking: bool, thread: int = 0) -> Any:
         """Answers True; False when it may not wait."""
         if self.available:
-            self.available -= 1
-            self._took(call.session)
+            self._take(call.session, 1)
             return True
         return call.park(self.waiting, None, thread) if blocking else False
 
@@ -71,18 +71,27 @@ class Semaphore(Replicated):
 
     def _add(self, n: int) -> None:
         self.available += n
-        while self.available and (waiter := self.waiting.unpark()) is not None:
-            self.available -= 1
-            self._took(waiter.session)
-            waiter.answer(True)
+        while self.available and (waiter := next(iter(self.waiting), None)) is not None:
+            if waiter.operation.name != "keep":
+                self._take(waiter.session, 1)
+                answer: int = True
+            elif len(self.waiting) > 1 or not self._may_keep(waiter.session):
+                answer = False
+            elif self.taken:
+                return
+            else:
+                answer = self._begin_keeping(waiter.session, waiter.thread)
+            waiter.leave()
+            waiter.answer(answer)
 
-    def _took(self, session: int) -> None:
+    def _take(self, session: int, n: int) -> None:
+        self.available -= n
         if self.is_counter:
             return
         count = self.taken.get(session, 0)
         if not count:
             self.host.stake(session, self)
-        self.taken[session] = count + 1
+        self.taken[session] = count + n
 
     def _gave(self, session: int, n: int) -> None:
         if self.is_counter:
@@ -98,17 +107,7 @@ class Semaphore(Replicated):
         else:
             self.host.unstake(session, self)
 
-    # --- the door's hooks
-
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
-        """Permits that this session has taken: its end would give them back, too."""
-        if operation != "release" or arguments[1:] != (session,):
-            return None
-        return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
-
-    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        if answer is not True:
-            return
+    def _undo_grant(self, session: int) -> None:
         try:
             self.check_bound(1)
         except Refused:
@@ -116,28 +115,77 @@ class Semaphore(Replicated):
         self._gave(session, 1)
         self._add(1)
 
+    # --- while one process alone uses it
+
+    @operation(undo=True, takes=True, since=3)
+    def keep(self, call: Caller, token: int) -> Any:
+        """Waits until all permits are free, holding nobody up, and answers the token; False: others know the semaphore,
+        or it is a counter, whose permits must outlive whoever would keep them.
+        """
+        if not token or not self._may_keep(call.session) or (self.available and self.waiting):
+            return False
+        return call.park(self.waiting, None, token) if self.taken else self._begin_keeping(call.session, token)
+
+    def _may_keep(self, session: int) -> bool:
+        return not self.is_counter and self.host.is_alone(session, self)
+
+    def _begin_keeping(self, session: int, token: int) -> int:
+        self._take(session, self.available)
+        self.kept = token
+        return token
+
+    def _come_back(self, held: int, *, lost: bool) -> None:
+        ((keeper, permits),) = self.taken.items()
+        if free := permits - min(max(held, 0), permits):
+            self._gave(keeper, free)
+            self._add(free)
+        undone, self.undone = self.undone, 0
+        for _ in range(undone):
+            self._undo_grant(keeper)
+
+    # --- the door's hooks
+
+    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+        """Permits that this session has taken: its end would give them back, too."""
+        if operation != "release" or arguments[1:] != (session,) or self.kept:
+            return None
+        return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
+
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
+        if operation == "keep":
+            if self.kept and self.kept == answer and session in self.taken:
+                self._stop_keeping(0)
+        elif answer is True and self.kept:
+            self.undone += 1
+            self._recall()
+        elif answer is True:
+            self._undo_grant(session)
+
     def session_ended(self, session: int) -> None:
-        count = self.taken.pop(session, 0)
-        if count:
+        if self.kept and session in self.taken:
+            self._stop_keeping(0)
+        elif count := self.taken.pop(session, 0):
             self._add(count)
 
     def holders(self) -> tuple[int, ...]:
         return tuple(self.taken)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        return Blockers(takers=self.taken, one_will_do=True)
+        return Blockers() if self.kept else Blockers(takers=self.taken, one_will_do=True)
 
     def is_initial(self) -> bool:
         return self.available == self.arguments[0] and not self.taken
 
     def sight(self) -> dict[str, Any]:
-        return {"value": self.available, "initial": self.arguments[0], "counter": self.is_counter}
+        sight = {"value": self.available, "initial": self.arguments[0], "counter": self.is_counter}
+        return sight | {"kept": True} if self.kept else sight
 
     def dump(self) -> tuple[Any, ...]:
-        return (self.available, self.is_counter)
+        return (self.available, self.is_counter, *((self.kept, self.undone) if self.kept else ()))
 
     def load(self, state: tuple[Any, ...]) -> None:
-        self.available, self.is_counter = state
+        self.available, self.is_counter = state[:2]
+        self.kept, self.undone = state[2:] or (0, 0)
 
     def dump_rows(self) -> Iterable[Any]:
         return list(self.taken.items())

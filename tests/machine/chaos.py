@@ -272,7 +272,9 @@ def _check_object(known: object) -> None:
             assert known.owner is not None or not known.waiting
         case Semaphore():
             assert known.available >= 0
-            assert not (known.available and known.waiting)
+            assert not known.available or [waiter.operation.name for waiter in known.waiting] in ([], ["keep"])
+            assert known.is_counter or known.available + sum(known.taken.values()) == known.arguments[0]
+            assert (not known.available and len(known.taken) == 1) if known.kept else not known.undone
             assert all(count > 0 for count in known.taken.values())
             if known.kind == "BoundedSemaphore":
                 assert known.available <= known.arguments[0]

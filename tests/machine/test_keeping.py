@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks that a session keeps: only while it alone knows them, and nobody hears of them what only the keeper knows."""
+"""What a session keeps: only while it alone knows it, and nobody hears of it what only the keeper knows."""
 
 from __future__ import annotations
 
@@ -96,3 +96,61 @@ def test_the_keeper_of_a_deleted_lock_is_told(bench: Bench, ann: Client) -> None
     ann.attach("Lock", "a").keep(TOKEN)
     bench.do(log_commands.Delete("n", "a"))
     assert Recall(TOKEN) in ann.heard
+
+
+# --- semaphores
+
+
+def test_a_semaphore_is_kept_once_all_permits_are_free_and_holds_nobody_up_till_then(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "a", 2)
+    permits.acquire(True)
+    keeping = permits.parked("keep", TOKEN)
+    assert (permits.acquire(False), permits.release(1), permits.value()) == (True, None, 1)
+    permits.release(1)
+    assert keeping.outcome() == TOKEN
+
+
+def test_who_waits_behind_the_keeper_prevents_it(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "a", 2)
+    permits.acquire(True), permits.acquire(True)
+    keeping, waiting = permits.parked("keep", TOKEN), permits.parked("acquire", True)
+    permits.release(1)
+    assert (keeping.outcome(), waiting.outcome()) == (False, True)
+
+
+def test_a_counter_is_not_kept(ann: Client) -> None:
+    """Its permits would have to outlive the keeper."""
+    none, more = ann.attach("Semaphore", "none", 0), ann.attach("Semaphore", "more", 1)
+    more.acquire(True)
+    keeping = more.parked("keep", TOKEN)
+    more.release(2)
+    assert (none.keep(TOKEN), keeping.outcome(), more.keep(TOKEN)) == (False, False, False)
+
+
+@pytest.mark.parametrize("held", [0, 1, 3])
+def test_the_permits_that_a_keeper_says_to_hold_end_with_it(bench: Bench, ann: Client, bob: Client, held: int) -> None:
+    permits = ann.attach("BoundedSemaphore", "a", 3)
+    permits.keep(TOKEN)
+    other = bob.attach("BoundedSemaphore", "a", 3)
+    read = other.parked("value")
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert Recall(TOKEN) in bench.machine.answers(ann.id)
+    permits.give_back(TOKEN, held)
+    assert read.outcome() == 3 - held
+    bench.expire(ann)
+    assert other.value() == 3
+
+
+def test_the_keepers_end_frees_all_permits(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Semaphore", "a", 3).keep(TOKEN)
+    other = bob.attach("Semaphore", "a", 3)
+    tried = other.parked("acquire", False)
+    bench.expire(ann)
+    assert (tried.outcome(), other.value()) == (True, 2)
+
+
+def test_a_release_of_a_kept_semaphore_is_not_answered_early(bench: Bench, ann: Client) -> None:
+    """The keeper has all permits by the state, and this may be one too many."""
+    permits = ann.attach("BoundedSemaphore", "a", 3)
+    permits.keep(TOKEN)
+    assert bench.machine.foresee(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None

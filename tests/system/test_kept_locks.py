@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks that stay in their process while no other knows them, in real programs."""
+"""Locks and semaphores that stay in their process while no other knows them, in real programs."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ QUIET = ("-W", "ignore::DeprecationWarning")
 KEEPING = """
     import threading as threads
 
+    def local_of(lock):
+        return (lock._proxy_taken if isinstance(lock, threading.Semaphore) else lock._proxy_holds).local
+
     def is_kept(lock):
-        local = lock._proxy_holds.local
+        local = local_of(lock)
         return local is not None and local.fence and not local.is_closed
 
     def hold_kept(lock):
@@ -26,8 +29,13 @@ KEEPING = """
         while lock.acquire() and not is_kept(lock):
             lock.release()
 
+    def never_idle():
+        from dthreading.connection import keep_protocol
+        from dthreading.primitives import kept_locks
+        keep_protocol.IDLE_S = kept_locks.IDLE_S = 3600
+
     def until_in_line(lock, count):
-        while is_kept(lock) and len(lock._proxy_holds.local._line) < count:
+        while is_kept(lock) and len(getattr(local_of(lock), "_line", ())) < count:
             time.sleep(0.001)
 """
 
@@ -268,15 +276,15 @@ def test_operators_see_that_it_is_kept_and_a_killed_keeper_has_it_no_more(group:
     start('say(threading.Lock(name="x").acquire())').ends(says=("True",))
 
 
-@pytest.mark.parametrize("make", ["Lock", "RLock"])
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
 def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         import itertools
         from dthreading.connection import keep_protocol
-        from dthreading.primitives import holds, kept_locks, locks, ownable
+        from dthreading.primitives import holds, kept_locks, locks, ownable, process_records, signals
         from tests.tracing import interrupted_at
-        holds.USES = kept_locks.USES = kept_locks.USES_MAX = 2
+        process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
         def use():
             with lock:
@@ -286,9 +294,9 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
         for step in itertools.count(1):
             hold_kept(lock)
             lock.release()
-            modules = (keep_protocol, holds, kept_locks, locks, ownable)
+            modules = (keep_protocol, holds, kept_locks, locks, ownable, signals)
             place = interrupted_at(step, use, [module.__file__ for module in modules])
-            assert not lock.locked(), place
+            assert lock._value == 1 if "{make}" == "Semaphore" else not lock.locked(), place
             if not place:
                 break
         say(step > 30)
@@ -332,3 +340,179 @@ def test_it_can_be_switched_off(start: Programs) -> None:
         DTHREADING_KEEP_LOCKS=0,
     )
     program.ends()
+
+
+# --- semaphores
+
+
+def test_busy_threads_get_a_semaphore_and_are_never_too_many(start: Programs) -> None:
+    program = start(
+        keeping("""
+        permits, inside, seen = threading.BoundedSemaphore(2, name="x"), [], []
+        def work():
+            while len(seen) < 2000 or 2 not in crowds:
+                with permits:
+                    inside.append(1)
+                    time.sleep(0)
+                    crowds.add(len(inside))
+                    inside.pop()
+                    if is_kept(permits):
+                        seen.append(True)
+        crowds, workers = {0}, [threads.Thread(target=work) for _ in range(4)]
+        [worker.start() for worker in workers], [worker.join() for worker in workers]
+        say(max(crowds), permits._value)
+        """)
+    )
+    program.ends(says=("2 2",))
+
+
+def test_a_newcomer_finds_permits_held_and_waits_behind_the_keepers_threads(group: Group, start: Programs) -> None:
+    """And what the keeper holds comes back when it is killed."""
+    keeper = start(
+        keeping("""
+        never_idle()
+        permits = threading.Semaphore(2, name="x")
+        def wait(number):
+            permits.acquire()
+            say(number)
+        hold_kept(permits)
+        permits.acquire()
+        for number in range(3):
+            threads.Thread(target=wait, args=(number,), daemon=True).start()
+            until_in_line(permits, number + 3)
+        say("waiting")
+        while told():
+            permits.release()
+        """)
+    )
+    keeper.hears("waiting")
+    assert "is kept by" in command(group, "why", "x").stdout
+    newcomer = start(
+        """
+        permits = threading.Semaphore(2, name="x")
+        say(permits.acquire(False))
+        told()
+        say(permits.acquire(), permits._value)
+        """,
+        script="newcomer",
+    )
+    newcomer.hears("False")
+    group.until_waiting("x", 3)
+    newcomer.tell()
+    group.until_waiting("x", 4)
+    for number in "012":
+        keeper.tell("release")
+        keeper.hears(number)
+    keeper.kill()
+    newcomer.ends(says=("True 1",))
+
+
+def test_releases_of_what_was_not_taken_are_the_groups(start: Programs) -> None:
+    """A bound holds, and what is counted outlives the process."""
+    program = start(
+        keeping("""
+        bounded, counter = threading.BoundedSemaphore(2, name="bounded"), threading.Semaphore(2, name="counter")
+        hold_kept(bounded)
+        try:
+            bounded.release(2)
+        except ValueError:
+            say(bounded._value)
+        hold_kept(counter)
+        counter.release()
+        counter.release()
+        for _ in range(200):
+            with counter:
+                assert not is_kept(counter)
+        counter.acquire(), counter.acquire()
+        """)
+    )
+    program.ends(says=("1",))
+    start('say(threading.Semaphore(2, name="counter")._value)').ends(says=("1",))
+
+
+def test_a_permit_that_is_held_for_long_keeps_nobody_from_the_others(start: Programs) -> None:
+    program = start(
+        keeping("""
+        never_idle()
+        permits = threading.Semaphore(2, name="x")
+        holder = threads.Thread(target=permits.acquire)
+        holder.start(), holder.join()
+        for _ in range(200):
+            with permits:
+                pass
+        say(permits._value)
+        """)
+    )
+    program.ends(says=("1",))
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [("Lock(", "RLock("), ("Semaphore(2,", "Semaphore(3,"), ("Semaphore(", "BoundedSemaphore(")]
+)
+def test_another_kind_of_the_same_name_is_refused(start: Programs, first: str, second: str) -> None:
+    program = start(
+        keeping(f"""
+        lock = threading.{first} name="x")
+        hold_kept(lock)
+        lock.release()
+        other = threading.{second} name="x")
+        for _ in range(2):
+            try:
+                other.acquire()
+            except threading.DThreadingError as error:
+                say(type(error).__name__)
+        """)
+    )
+    program.ends(says=("ObjectMismatch",) * 2)
+
+
+def test_a_forked_child_leaves_a_kept_permit_to_its_parent(start: Programs) -> None:
+    program = start.run(
+        [
+            *QUIET,
+            "-c",
+            "import os, time\nimport dthreading as threading\n"
+            + keeping("""
+            permits = threading.Semaphore(2, name="x")
+            hold_kept(permits)
+            if not os.fork():
+                try:
+                    permits.release()
+                except threading.LockLost:
+                    print(permits.acquire(False), permits.acquire(False), flush=True)
+                    permits.release()
+                os._exit(0)
+            os.wait()
+            permits.release()
+            with permits, permits:
+                print(permits._value)
+            """),
+        ]
+    )
+    program.ends(says=("True False", "0"))
+
+
+def test_a_deadlock_at_a_kept_semaphore_is_found(start: Programs) -> None:
+    program = start(
+        keeping("""
+        permits, lock, has = threading.Semaphore(name="x"), threading.Lock(name="y"), threads.Event()
+        def enter(inner):
+            try:
+                with inner:
+                    pass
+            except threading.Deadlock:
+                say("deadlock")
+        def other():
+            with lock:
+                has.set()
+                enter(permits)
+        hold_kept(permits)
+        thread = threads.Thread(target=other)
+        thread.start(), has.wait()
+        enter(lock)
+        permits.release()
+        thread.join()
+        """),
+        DTHREADING_ON_DEADLOCK="raise",
+    )
+    program.ends(says=("deadlock",), complains=None)

@@ -302,6 +302,7 @@ def _release(client: Client, target: Target) -> None:
     again = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
     if target.kind.endswith("Semaphore"):
         taken = process_records.record_of(Taken, target)
+        taken._count_handed()
         client.call(again, "release", (max(1, taken._counts.get(client.session, 0)),), CHANGE)
         taken.forget_all()
         return

@@ -6,10 +6,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from tests.sim.checkers.models import WAITS, Caller, Model, Raises, Waiting
+from tests.sim.checkers.models import Caller, Keepable, Model, Raises, Waiting
 
 
-class Lock(Model):
+class Lock(Keepable):
     """One holder; who waits is served in the order of coming. A Lock may be released by anybody."""
 
     kind = "Lock"
@@ -21,32 +21,20 @@ class Lock(Model):
         self.depth = 0
         self.fence: Any = 0
         self.waiting = self.line()
-        self.pins = 0
 
     def kept(self) -> bool:
         return super().kept() or self.pins > 0
 
     @property
     def is_local(self) -> bool:
-        """Its holder keeps it, and nobody else knows whether a thread is inside."""
         return self.holder is not None and not self.depth
 
-    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
-        if self.is_local and caller.operation not in {"keep", "give_back"}:
-            return self.park(caller, self.waiting, 0, arguments)
-        return super().call(caller, arguments)
-
     def do_keep(self, caller: Caller, token: int) -> Any:
-        if self.is_local or not self._is_known_to(caller.session):
+        if self.is_local or not self.is_known_to(caller.session):
             return False
         if self.holder is None:
             return self.take(caller.session, token, 0)
         return self.park(caller, self.waiting, token, 0)
-
-    def _is_known_to(self, session: int) -> bool:
-        """And to nobody else."""
-        others = [known for id, known in self.reference.sessions.items() if id != session]
-        return not self.pins and not any(self in known.handles.values() for known in others)
 
     def do_give_back(self, caller: Caller, token: int, thread: int) -> None:
         if self.is_local and self.holder == (caller.session, token):
@@ -54,28 +42,13 @@ class Lock(Model):
 
     def _come_back(self, thread: int, *, lost: bool = False) -> None:
         assert self.holder is not None
-        deferred = [*self.waiting]
-        for waiting in deferred:
-            waiting.leave()
+        deferred = self.deferred()
         self.holder, self.depth = (self.holder[0], thread), 1
         if not thread:
             self.pass_on()
         if lost:
             self.fence = 0
-        for waiting in deferred:
-            try:
-                answer = self.call(waiting.caller, waiting.data)
-            except Raises as error:
-                self.refused(waiting, error.code)
-            else:
-                if answer is not WAITS:
-                    self.told(waiting, answer)
-
-    def timed_out(self, waiting: Waiting) -> None:
-        if not self.is_local:
-            super().timed_out(waiting)
-        elif waiting.caller.operation == "acquire":
-            waiting.data = (False, waiting.data[1])
+        self.replay(deferred)
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int) -> Any:
         if self.holder is None:
@@ -116,7 +89,7 @@ class Lock(Model):
         self.holder, self.depth = None, 0
         waiting = self.first(self.waiting)
         while waiting is not None and not waiting.data:
-            if not self.waiting and self._is_known_to(waiting.caller.session):
+            if not self.waiting and self.is_known_to(waiting.caller.session):
                 self.told(waiting, self.take(waiting.caller.session, waiting.thread, 0))
                 return
             self.told(waiting, False)

@@ -167,3 +167,49 @@ class Model:
     def kept(self) -> bool:
         """Whether anybody waits here."""
         return any(self.lines)
+
+
+class Keepable(Model):
+    """A lock or semaphore. While a session keeps it, calls wait, and happen in their order when it is back."""
+
+    waiting: list[Waiting]
+    pins = 0
+
+    @property
+    def is_local(self) -> bool:
+        """Its holder keeps it, and nobody else knows whether a thread is inside."""
+        raise NotImplementedError
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if self.is_local and caller.operation not in {"keep", "give_back"}:
+            return self.park(caller, self.waiting, 0, arguments)
+        return super().call(caller, arguments)
+
+    def is_known_to(self, session: int) -> bool:
+        """And to nobody else."""
+        others = [known for id, known in self.reference.sessions.items() if id != session]
+        return not self.pins and not any(self in known.handles.values() for known in others)
+
+    def deferred(self) -> list[Waiting]:
+        """All who wait, out of the line."""
+        deferred = [*self.waiting]
+        for waiting in deferred:
+            waiting.leave()
+        return deferred
+
+    def replay(self, deferred: list[Waiting]) -> None:
+        """As if they came now."""
+        for waiting in deferred:
+            try:
+                answer = self.call(waiting.caller, waiting.data)
+            except Raises as error:
+                self.refused(waiting, error.code)
+            else:
+                if answer is not WAITS:
+                    self.told(waiting, answer)
+
+    def timed_out(self, waiting: Waiting) -> None:
+        if not self.is_local:
+            super().timed_out(waiting)
+        elif waiting.caller.operation == "acquire":
+            waiting.data = (False, *waiting.data[1:])

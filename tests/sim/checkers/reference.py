@@ -24,7 +24,7 @@ MODELS: dict[str, type[Model]] = {
     model.kind: model
     for module in (lock_models, queue_models, signal_models, class_models)
     for model in vars(module).values()
-    if isinstance(model, type) and issubclass(model, Model) and model is not Model
+    if isinstance(model, type) and issubclass(model, Model) and hasattr(model, "kind")
 }
 
 Said = tuple[int, int, int, int, Any]

@@ -5,15 +5,15 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from tests.sim.checkers.models import Caller, Model, Raises, Waiting
+from tests.sim.checkers.models import Caller, Keepable, Model, Raises, Waiting
 
 
-class Semaphore(Model):
+class Semaphore(Keepable):
     """Permits. Those that an ended session had taken return, unless somebody has given more than it took."""
 
     kind = "Semaphore"
     reads = ("value",)
-    undoable = frozenset({"acquire"})
+    undoable = frozenset({"acquire", "keep"})
     bounded: ClassVar[bool] = False
 
     def made(self) -> None:
@@ -21,6 +21,40 @@ class Semaphore(Model):
         self.taken: dict[int, int] = {}
         self.counts_things = not self.free
         self.waiting = self.line()
+        self.keeping: tuple[int, int] | None = None
+        """The session, and its token."""
+        self.undone = 0
+
+    @property
+    def is_local(self) -> bool:
+        return self.keeping is not None
+
+    def do_keep(self, caller: Caller, token: int) -> Any:
+        if self.is_local or self.counts_things or not self.is_known_to(caller.session) or (self.free and self.waiting):
+            return False
+        if self.free < self.arguments[0]:
+            return self.park(caller, self.waiting, token)
+        return self._keep(caller.session, token)
+
+    def _keep(self, session: int, token: int) -> int:
+        while self.free:
+            self._take(session)
+        self.keeping = session, token
+        return token
+
+    def do_give_back(self, caller: Caller, token: int, held: int) -> None:
+        if self.keeping == (caller.session, token):
+            self._come_back(caller.session, held)
+
+    def _come_back(self, session: int, held: int) -> None:
+        deferred, self.keeping = self.deferred(), None
+        while self.taken.get(session, 0) > max(held, 0):
+            self._given(session, 1)
+            self.free += 1
+        while self.undone:
+            self.undone -= 1
+            self._take_back(session)
+        self.replay(deferred)
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
         if self.free:
@@ -59,17 +93,37 @@ class Semaphore(Model):
 
     def _more(self, n: int) -> None:
         self.free += n
-        while self.free and (waiting := self.first(self.waiting)) is not None:
-            self._take(waiting.caller.session)
-            self.told(waiting, True)
+        while self.free and self.waiting:
+            waiting = self.waiting[0]
+            session, keeps = waiting.caller.session, waiting.caller.operation == "keep"
+            may_keep = len(self.waiting) == 1 and not self.counts_things and self.is_known_to(session)
+            if keeps and may_keep and self.free < self.arguments[0]:
+                return
+            waiting.leave()
+            if keeps:
+                self.told(waiting, may_keep and self._keep(session, waiting.thread))
+            else:
+                self._take(session)
+                self.told(waiting, True)
 
     def taken_back(self, caller: Caller, value: Any) -> None:
-        if value is True and not (self.bounded and self.free == self.arguments[0]):
-            self._given(caller.session, 1)
+        if caller.operation == "keep":
+            if self.keeping == (caller.session, value):
+                self._come_back(caller.session, 0)
+        elif value is True and self.is_local:
+            self.undone += 1
+        elif value is True:
+            self._take_back(caller.session)
+
+    def _take_back(self, session: int) -> None:
+        if not (self.bounded and self.free == self.arguments[0]):
+            self._given(session, 1)
             self._more(1)
 
     def ended(self, session: int) -> None:
-        if count := self.taken.pop(session, 0):
+        if self.keeping is not None and self.keeping[0] == session:
+            self._come_back(session, 0)
+        elif count := self.taken.pop(session, 0):
             self._more(count)
 
     def initial(self) -> bool:

@@ -218,7 +218,7 @@ def nobody_waits_for_what_is_free(machine: Machine) -> None:
             case "Lock" | "RLock" | "ReadWriteLock":
                 free = not list(replicated.holders())
             case "Semaphore" | "BoundedSemaphore":
-                free = sight["value"] > 0
+                free = sight["value"] > 0 and any(one.operation.name != "keep" for one in replicated.standing())
             case "Event":
                 free = sight["set"]
             case "Barrier":
