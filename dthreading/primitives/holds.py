@@ -34,7 +34,7 @@ class Hold(NamedTuple):
 class Holds(KeepableRecord):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "anybody", "inherited", "unwound")
+    __slots__ = ("_by_thread", "_pin", "anybody", "inherited", "unwound")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -47,6 +47,7 @@ class Holds(KeepableRecord):
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
+        self._pin: object = None
 
     def local_for(self, thread: int) -> Any:
         """The `KeptLock`, unless `thread` has a hold of the group to end first, lost or not."""
@@ -83,12 +84,19 @@ class Holds(KeepableRecord):
         if self._by_thread and self._outlives_proxies:
             outliving.add(self)
 
+    def stay_attached(self, pin: object) -> None:
+        """Until nothing is held. Force needs an attachment, and a proxy that has only taken turns here has none."""
+        self._pin = pin
+        if not self._by_thread:
+            self._pin = None
+
     def forget(self, hold: Hold) -> None:
         """It was given back, by whatever thread."""
         for thread, other in list(self._by_thread.items()):
             if other.fence == hold.fence and self._by_thread.get(thread) is other:
                 self._by_thread.pop(thread, None)
         if not self._by_thread:
+            self._pin = None
             outliving.discard(self)
             if self._by_thread and self._outlives_proxies:
                 outliving.add(self)
@@ -102,6 +110,7 @@ class Holds(KeepableRecord):
     def forget_all(self) -> None:
         self.stop_keeping()
         self._by_thread.clear()
+        self._pin = None
         outliving.discard(self)
 
 

@@ -81,8 +81,7 @@ class Kept(KeepProtocol):
     @classmethod
     def consider(cls, record: KeepableRecord, pin: Pin) -> None:
         """The group has granted it once more. After as many uses as it needs, in a row, it shall be kept."""
-        record.uses_left -= 1
-        if record.uses_left > 0:
+        if not record.count_use():
             return
         record.count_anew()
         client: object = runtime.client()  # that of `dthreading.testing.local` keeps nothing
@@ -123,7 +122,7 @@ class Kept(KeepProtocol):
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: it is closed, and now is the time to ask the group, and then to `step_out`."""
+        """As `acquire`. None: it is closed, and now is the time to ask the group, and then for `has_asked`."""
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self._is_full():
             return False
@@ -189,6 +188,17 @@ class Kept(KeepProtocol):
             self._wake_front()
         return True
 
+    def has_asked(self, turn: Turn) -> None:
+        """It waits in the group from now on. The next one must not overtake a call that has yet to be attached."""
+
+        def make_way(_now: float) -> None:
+            self.step_out(turn)
+
+        if self._service.is_behind():
+            self._client.add_duty(make_way)
+        else:
+            self.step_out(turn)
+
     def _wake_front(self) -> None:
         """All of them: who leaves does not know how many others have just done so."""
         for _, wake, _ in self._line[: self._places]:
@@ -250,6 +260,10 @@ class KeptLock(Kept):
     def _forget(self) -> None:
         self._record.forget(Hold(self.fence, self._session.id, 1))
 
+    def _end(self, *, idle: bool) -> None:
+        self._record.stay_attached(self._pin)
+        super()._end(idle=idle)
+
 
 class KeptSemaphore(Kept):
     """A thread gives back here only what it has taken here. Any other release is the group's to judge."""
@@ -301,7 +315,7 @@ class Keepable(Entered):
                 return self.acquire(blocking, timeout)
             if timeout > 0:
                 timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._ask_to_acquire(blocking, timeout, functools.partial(local.step_out, turn))
+            return self._ask_to_acquire(blocking, timeout, functools.partial(local.has_asked, turn))
         except BaseException:
             is_held = local.hands_over(turn)
             local.step_out(turn)

@@ -40,7 +40,9 @@ class Lock(Ownable):
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
             _thread.allocate_lock().acquire(blocking, timeout)
-        if self._proxy_settled and self._proxy_holds.local is not None:
+        if not self._proxy_settled:
+            self._proxy_settle()  # the process may keep it by another proxy
+        if self._proxy_holds.local is not None:
             thread = runtime.thread_token()
             if (local := self._proxy_holds.local_for(thread)) is not None:
                 return self._acquire_local(local, thread, 0, blocking, timeout)

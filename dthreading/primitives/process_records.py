@@ -6,6 +6,7 @@ from __future__ import annotations
 import _thread
 import os
 import weakref
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading.connection.deadlock_reports import takers
@@ -25,7 +26,7 @@ USES: Final = 50
 
 
 class Record:
-    """That of one object. It ends with the last proxy, unless something stands in it and a new one may come.
+    """That of one object. It ends with the last proxy, unless a new one may come and it is in use, or was lately.
 
     Args:
         outlives_proxies: whether one may.
@@ -71,6 +72,13 @@ class KeepableRecord(Record):
         self.uses_needed, self.uses_left = USES, 1
         self.counted_since = float("-inf")
 
+    def count_use(self) -> bool:
+        """The group has granted it once more. Whether that was the last of the uses that it needs."""
+        if self._outlives_proxies:
+            _recent.append(self)
+        self.uses_left -= 1
+        return self.uses_left <= 0
+
     def count_anew(self) -> None:
         """The uses so far are no reason to keep it."""
         self.uses_left = self.uses_needed
@@ -91,6 +99,12 @@ R = TypeVar("R", bound=Record)
 
 outliving: Final[set[Record]] = set()
 """Keeps those in which something stands, and to which a new proxy may come."""
+
+RECENT_MAX: Final = 200
+"""The records of so many of the last grants stay, at a few hundred bytes to a kilobyte each."""
+
+_recent: Final[deque[Record]] = deque(maxlen=RECENT_MAX)
+"""So that uses are counted also where each makes its own proxy: `with Lock(name="orders")`."""
 
 holders.append(lambda session: any(record.has(session) for record in list(outliving)))
 
@@ -137,6 +151,7 @@ def stop_keeping() -> None:
 
 def _leave_to_parent() -> None:
     _knowing._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
+    _recent.clear()
     for record in list(_known.values()):
         record.leave_to_parent(forking_thread())
 

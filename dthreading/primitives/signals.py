@@ -80,7 +80,9 @@ class Semaphore(Taking, Keepable):
         seconds = timeout_in_seconds(timeout)
         waits = bool(blocking) and seconds != 0
         limit = -1 if seconds is None else seconds
-        if self._proxy_settled and (local := self._proxy_taken.local) is not None:
+        if not self._proxy_settled:
+            self._proxy_settle()  # the process may keep it by another proxy
+        if (local := self._proxy_taken.local) is not None:
             if not self._proxy_taken.has_own() and not local.is_crowded():
                 self._acquired_in = generation()
                 return self._acquire_local(local, runtime.thread_token(), 0, waits, limit)

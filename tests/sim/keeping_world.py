@@ -147,9 +147,12 @@ class Locks(Program):
     def _work(self, process: Process, luck: random.Random, name: str, think_s: float) -> None:
         lock = self._lock(name)
         told = self._told(lock)
+        proxies = [lock]  # all stay: the collector would end them at other moments in each run
         while self.scene.busy():
+            if luck.random() < 0.03:
+                proxies.append(self._lock(name))
             process.sleep(luck.uniform(0.3, 1.3) if luck.random() < 0.01 else luck.uniform(0, think_s))
-            self._turn(process, luck, lock, told)
+            self._turn(process, luck, proxies[-1], told)
 
     def _visit(self, process: Process, luck: random.Random, name: str) -> None:
         lock = self._lock(name)

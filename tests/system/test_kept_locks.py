@@ -329,6 +329,43 @@ def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str)
     program.ends(says=("False True",))
 
 
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
+def test_proxies_that_are_made_for_each_use_keep_it_too(start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        def use():
+            lock = threading.{make}(name="x")
+            with lock:
+                return is_kept(lock)
+        while not all(use() for _ in range(100)):
+            pass
+        """)
+    )
+    program.ends()
+
+
+def test_force_takes_a_hold_that_began_while_it_was_kept(group: Group, start: Programs) -> None:
+    """Though the group has never heard of the proxy that took it."""
+    program = start(
+        keeping("""
+        hold_kept(first := threading.Lock(name="x"))
+        first.release()
+        del first
+        lock = threading.Lock(name="x")
+        lock.acquire()
+        while local_of(lock) is not None:
+            time.sleep(0.01)
+        threading.Event(name="detachments go with this").set()
+        say("held")
+        told()
+        """)
+    )
+    program.hears("held")
+    assert command(group, "release", "x", "--force").returncode == 0
+    program.tell()
+    program.ends()
+
+
 def test_it_can_be_switched_off(start: Programs) -> None:
     program = start(
         """
@@ -373,7 +410,7 @@ def test_a_newcomer_finds_permits_held_and_waits_behind_the_keepers_threads(grou
         never_idle()
         permits = threading.Semaphore(2, name="x")
         def wait(number):
-            permits.acquire()
+            (permits if number % 2 else threading.Semaphore(2, name="x")).acquire()
             say(number)
         hold_kept(permits)
         permits.acquire()
