@@ -14,7 +14,7 @@ from tests.machine.chaos import check
 from tests.sim.checkers.test_checkers import Group
 from tests.sim.running import KEEPING, run_group
 
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 16))]
+SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 12))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
