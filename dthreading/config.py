@@ -117,7 +117,7 @@ SETTINGS: Final = (
     ),
     Setting(
         "", KEEP_VARIABLE, "0 or 1", "1",
-        "Whether a lock that is used busily stays in its process while no other process knows it.",
+        "Whether a lock or semaphore that is used busily stays in its process while no other process knows it.",
     ),
 )  # fmt: skip
 
