@@ -7,6 +7,7 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -47,12 +48,19 @@ def run(options: Options) -> Section:
             )
         runtime.client().close()
         config.unbind()
-    imports = [subprocess.check_output([sys.executable, "-c", IMPORTS]).split() for _ in range(3 * runs)]
-    floor, ours = (statistics.median(map(float, column)) * 1000 for column in zip(*imports, strict=True))
+    floor, ours = (statistics.median(map(float, column)) * 1000 for column in zip(*imports(3 * runs), strict=True))
     section.goal(
         "the import", ours / floor, "x", measured=f"{ours:.1f} ms", floor=f"asyncio {floor:.1f} ms", at_most=1.1
     )
     return section
+
+
+def imports(count: int) -> list[list[bytes]]:
+    """The seconds of both in so many programs, whose modules were compiled before, as by an installation."""
+    with tempfile.TemporaryDirectory() as compiled:
+        environment = {**os.environ, "PYTHONPYCACHEPREFIX": compiled, "PYTHONDONTWRITEBYTECODE": ""}
+        runs = [subprocess.check_output([sys.executable, "-c", IMPORTS], env=environment) for _ in range(count + 1)]
+    return [run.split() for run in runs[1:]]  # the first one has compiled them
 
 
 def tasks(count: int, pairs: int, clock: Callable[[], float]) -> float:
