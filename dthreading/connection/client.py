@@ -551,7 +551,7 @@ class Client:
         """The answer to a call that is settled, or raises what it raised. None: it is to be asked again."""
         session = call.session
         if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
-            answer = Answer(call.value, session.id)
+            answer = _answer((call.value, session.id))
             if not call.policy.uses_up or self._service.received(call):
                 session.finish(call)
                 return answer
@@ -619,7 +619,7 @@ class Client:
             if service.is_behind() or session is None or not session.is_flowing or not session.begin(call):
                 service.submit(call)
             elif (link := service.dialer.link) is not None and (
-                min(self._burst, session.lent()) > BURST_MAX
+                (self._burst > BURST_MAX and session.lent() > BURST_MAX)
                 or not link.flush()
                 or link.broken is not None
                 or link.unsent

@@ -60,14 +60,11 @@ class CallSlots:
         """The call slot of that number, if there is one."""
         return self._all.get(index)
 
-    def is_undoing(self, call_slot: CallSlot, reply: Reply) -> bool:
-        """Whether an undo is on its way there. `reply` may say that it is done: then the call slot is free."""
-        if call_slot.undo is None:
-            return False
-        if call_slot.undo.undone_by(reply):
+    def hear_of_undo(self, call_slot: CallSlot, reply: Reply) -> None:
+        """`reply` may say that the undo there is done: then the call slot is free."""
+        if call_slot.undo is not None and call_slot.undo.undone_by(reply):
             call_slot.undo = None
             self.free.append(call_slot)
-        return True
 
     def left_call(self, index: int) -> PendingCall | None:
         """The call there that nobody waits for, if there is one."""
@@ -82,17 +79,17 @@ class CallSlots:
         )
 
     def in_flight(self) -> int:
-        """How many answers are on their way to somebody, the one that an undo is done among them. That an early answer
-        holds is nothing to hurry for: it comes with the next.
+        """How many answers are on their way to somebody, the one that an undo is done among them; counted up to two,
+        which is a crowd. That an early answer holds is nothing to hurry for: it comes with the next.
         """
-        if len(self._all) == len(self.free):
-            return 0
-        return sum(
-            [
-                call_slot.undo is not None or bool((call := call_slot.pending) and not call.is_copy)
-                for call_slot in self.all()
-            ]
-        )
+        count = 0
+        for call_slot in self.all() if self.lent() else ():
+            call = call_slot.call
+            if call_slot.undo is not None or (call is not None and not call.settled):
+                count += 1
+                if count == 2:
+                    break
+        return count
 
     def is_waiting(self) -> bool:
         """Whether any answer is to come: with a thousand workers that wait, the first of them says so."""

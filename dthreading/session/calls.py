@@ -208,17 +208,16 @@ class PendingCall:
         self.tell = tell
         self.wake = wake
 
-    def heard(self, reply: Reply, now: float) -> None:
+    def heard(self, status: int, value: Any, now: float) -> None:
         """A replica's word about it."""
-        status = reply.status
         if status != _ERROR:
             self.target.known = True
-        elif self.withdrawn and self.policy is CALL_GUARDED and reply.value == WITHDRAWN:  # while a host had it
+        elif self.withdrawn and self.policy is CALL_GUARDED and value == WITHDRAWN:  # while a host had it
             self.status, self.value, self.settled = Status.OK, False, True
             return
         if status != _PARKED:
             self.status = status
-            self.value = reply.value
+            self.value = value
             self.settled = True
         elif self.parked_at is None:
             self.parked_at = now

@@ -42,6 +42,7 @@ __all__ = ["ClientSession"]
 
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
+_ERROR: Final = int(wire.Status.ERROR)
 
 
 class ClientSession:
@@ -157,13 +158,14 @@ class ClientSession:
         return True
 
     def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
-        if reply.status != _PARKED or reply.value is None or not call.policy.early or call.unwaited or self.is_leaving:
-            call.heard(reply, now)
+        _, _, status, value = reply
+        if status != _PARKED or value is None or not call.policy.early or call.unwaited or self.is_leaving:
+            call.heard(status, value, now)
             return
         copy = call.copy()
         if not call.settled and call.unconfirmed is None:  # else the serving thread has heard it meanwhile
             self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
-            call.heard(wire.Reply(reply.call_slot, reply.number, _OK, reply.value[0]), now)
+            call.heard(_OK, value[0], now)
 
     def finish(self, call: PendingCall) -> None:
         """The caller has read the answer. The call slot is free for the next call, and that is the last thing done
@@ -312,7 +314,7 @@ class ClientSession:
         if not call.unwaited:
             self.news.append(call)
         elif self._call_slots.unwaited.pop(call, False):
-            if call.status == wire.Status.ERROR:
+            if call.status == _ERROR:
                 call.error = from_wire(*call.value)
                 self.news.append(call)
             self.finish(call)
@@ -438,12 +440,16 @@ class ClientSession:
 
     def _replied(self, reply: wire.Reply, now: float) -> None:
         call_slot = self._call_slots.get(reply.call_slot)
-        if call_slot is None or self._call_slots.is_undoing(call_slot, reply):
+        if call_slot is None:
+            return
+        if call_slot.undo is not None:
+            self._call_slots.hear_of_undo(call_slot, reply)
             return
         call = call_slot.pending
         if call is None or call.number != reply.number:
             return
-        check_reply(reply)
+        if reply.status != _OK:
+            check_reply(reply)
         if self._unproved and not message_checks.is_forbidden(reply):
             for target in (call.target, *call.others):
                 self._unproved.pop(target, None)

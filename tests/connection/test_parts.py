@@ -44,7 +44,7 @@ from dthreading.session import (
     PendingCall,
 )
 from dthreading.session import State as SessionState
-from dthreading.wire.messages import Reply, Status
+from dthreading.wire.messages import Status
 from tests.connection.calling import target, until
 
 MakeClient = Callable[..., Client]
@@ -229,7 +229,7 @@ def test_an_item_that_was_slept_over_is_asked_for_again(make_client: MakeClient)
     """The process was stopped when it had the answer, and its session ended: somebody else may have the item by now."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
-    call.heard(Reply(0, 1, int(Status.OK), b"item"), 1000.0)
+    call.heard(int(Status.OK), b"item", 1000.0)
     call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
     assert not client._service.received(call)
     assert client._failure(call, None) is _AGAIN
@@ -276,10 +276,10 @@ def test_a_deadline_holds_for_all_sessions_that_its_call_is_asked_in() -> None:
     deadline = Deadline(10.0, 2.0, 1000.0)
     first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
     assert deadline.at(first) == 1012.0
-    first.heard(Reply(0, 1, int(Status.PARKED), None), 1001.0)
+    first.heard(int(Status.PARKED), None, 1001.0)
     assert deadline.at(first) == 1011.0
     assert deadline.at(again) == 1011.0, "also before it is heard there"
-    again.heard(Reply(0, 1, int(Status.PARKED), None), 1009.0)
+    again.heard(int(Status.PARKED), None, 1009.0)
     assert deadline.at(again) == 1011.0
 
 
@@ -287,7 +287,7 @@ def test_patience_is_had_once() -> None:
     """Half of it may be gone on the way there: the verdict has the other half, and a call heard late no time anew."""
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
-    call.heard(Reply(0, 1, int(Status.PARKED), None), 1002.5)
+    call.heard(int(Status.PARKED), None, 1002.5)
     assert deadline.at(call) == deadline.last == 1003.0
 
 
