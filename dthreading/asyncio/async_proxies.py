@@ -162,16 +162,18 @@ class Lock(Entered):
         return True
 
     def release(self) -> SentCall:
-        hold = self._takes.latest(task_token())
+        takes = self._takes
+        hold = takes.latest(task_token())
         if hold is None:
             raise RuntimeError("Lock is not acquired.")
-        self._takes.forget(hold)
+        takes.forget(hold)
         self._proxy._check_valid(hold)
         return self._release(hold)
 
     def _release(self, hold: Take) -> SentCall:
-        arguments = (hold.fence,) if self._target.kind == "Lock" else (hold.fence, hold.token)
-        return event_loops.say(Question(self._target, "release", arguments, calls.RELEASE, (), hold.session), self)
+        target = self._target
+        arguments = (hold.fence,) if target.kind == "Lock" else (hold.fence, hold.token)
+        return event_loops.say(Question(target, "release", arguments, calls.RELEASE, (), hold.session), self)
 
     def locked(self) -> bool:
         return bool(self._read("locked"))

@@ -80,8 +80,8 @@ class Takes(Record):
     def note(self, take: Take) -> None:
         """It was granted."""
         with self._updating:
-            self._all[take.token] = take
-            self._by_task.setdefault(take.task, OrderedDict())[take.token] = take
+            token = take.token
+            self._all[token] = self._by_task.setdefault(take.task, OrderedDict())[token] = take
             if len(self._all) > TAKES_MAX:
                 self.forget(next(iter(self._all.values())))
             if self._outlives_proxies:
@@ -110,10 +110,11 @@ class Takes(Record):
     def forget(self, take: Take) -> None:
         """It is given back."""
         with self._updating:
-            if self._all.pop(take.token, None) is None:
+            token = take.token
+            if self._all.pop(token, None) is None:
                 return
             own = self._by_task[take.task]
-            del own[take.token]
+            del own[token]
             if not own:
                 del self._by_task[take.task]
             if not self._all:

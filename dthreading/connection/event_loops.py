@@ -117,8 +117,10 @@ class AsyncCall:
     def run(self, then: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
         """Asks, and returns at once. `then` is told what has come of it, by whichever thread."""
         self._then = then
-        self._calls.append(self._client.launch(self._question, self, former))
-        self.release()  # the answer may have been faster
+        call = self._client.launch(self._question, self, former)
+        self._calls.append(call)
+        if call.settled:  # the news may have found nobody
+            self.release()
 
     def _hand_on(self, outcome: Answer | Exception) -> None:
         if self._unheard is not None and not isinstance(outcome, Exception):
@@ -139,10 +141,12 @@ class AsyncCall:
                 sleeper.wake()
             return
         for call in self._calls[:]:
-            with contextlib.suppress(ValueError):  # another thread has ended it
-                if call.settled:
+            if call.settled:
+                try:
                     self._calls.remove(call)
-                    self._end(call, then)
+                except ValueError:  # another thread has ended it
+                    continue
+                self._end(call, then)
 
     def _end(self, call: PendingCall, then: Callable[[Answer | Exception], object]) -> None:
         outcome: Answer | Exception | None
@@ -204,7 +208,8 @@ class SentCall:
             raise self._failure
 
     def __del__(self) -> None:
-        self.log_failure()
+        if self._failure is not None:
+            self.log_failure()
 
     def log_failure(self) -> None:
         """If it has failed, and nobody has heard of that."""
@@ -237,8 +242,8 @@ def say(question: Question, keeps: object) -> SentCall:
         keeps: the proxy, which has to live until then.
 
     """
-    said, client = SentCall(question, keeps), runtime.client()
-    if (running_loop() is None or len(_unanswered) >= SAID_MAX) and client.may_wait():
+    said = SentCall(question, keeps)
+    if (running_loop() is None or len(_unanswered) >= SAID_MAX) and (client := runtime.client()).may_wait():
         said.over(client.call_in_turn(question, client.settings.lease))
         return said
     _unanswered.add(said)
@@ -303,7 +308,7 @@ class DeferredCancel:
     def __init__(self) -> None:
         self._task = task = asyncio.current_task()
         self._before = 0 if task is None else task.cancelling()
-        self._awaiting = [(waiter, waiter.cancelling(), awaited) for waiter, awaited in _awaiting(task)]
+        self._awaiting = _awaiting(task)
 
     def postpone(self, cancelled: asyncio.CancelledError) -> None:
         """That was raised, and is not passed on."""
@@ -322,15 +327,19 @@ class DeferredCancel:
                 awaited.add_done_callback(functools.partial(again, waiter, before))
 
 
-def _awaiting(task: asyncio.Task[Any] | None) -> Generator[tuple[asyncio.Task[Any], asyncio.Task[Any]]]:
-    """The tasks that stand at `await task`, and those that await them, each with the one that it awaits."""
+def _awaiting(task: asyncio.Task[Any] | None) -> list[tuple[asyncio.Task[Any], int, asyncio.Task[Any]]]:
+    """The tasks that stand at `await task`, and those that await them: each with how often it was cancelled, and the
+    one that it awaits.
+    """
+    found = []
     tasks = [] if task is None else [task]
     for awaited in tasks:
         for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio tells it in no other way
             waiter: Any = getattr(callback, "__self__", None)
             if getattr(waiter, "_fut_waiter", None) is awaited:
                 tasks.append(waiter)
-                yield waiter, awaited
+                found.append((waiter, waiter.cancelling(), awaited))
+    return found
 
 
 # --- from the service thread to a loop ------------------------------------------------------------------------------
