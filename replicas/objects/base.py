@@ -409,6 +409,12 @@ class Replicated:
         """
         return None
 
+    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for those that know
+        """Whether an `acquire` would only join the line, also behind a release that was foreseen. A leader is in no
+        hurry with that one. Changes no state.
+        """
+        return False
+
     def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
         """In the place of that operation, while it is `kept`."""
         raise NotImplementedError

@@ -21,6 +21,9 @@ __all__ = ["Lock", "Ownable", "RLock"]
 class Ownable(Keepable):
     """What Lock and RLock share, and what a Condition needs of either."""
 
+    _foreseen = 0
+    """No part of the state: the fence whose release this replica has answered early."""
+
     def __init__(self, host: Host, *arguments: Any) -> None:
         super().__init__(host, *arguments)
         if arguments:
@@ -141,6 +144,13 @@ class Ownable(Keepable):
 
     # --- the door's hooks
 
+    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
+        if self.kept or not self.count or len(arguments) != 2 or arguments[0] is not True:
+            return False
+        if self.fence == self._foreseen:
+            return bool(self.waiting)
+        return (session, arguments[1]) != (self.owner, self.thread)
+
     def session_ended(self, session: int) -> None:
         if self.owner == session:
             if self.kept:
@@ -185,8 +195,6 @@ class Lock(Ownable):
     """`threading.Lock`. Acquired, its answer is the fence."""
 
     kind = "Lock"
-    _foreseen = 0
-    """No part of the state: the fence whose release this replica has answered early."""
 
     @operation(undo=True, takes=True)
     def acquire(self, call: Caller, blocking: bool, thread: int) -> Any:
@@ -268,7 +276,10 @@ class RLock(Ownable):
         if operation != "release" or self.count != 1:
             return None
         fence, thread = arguments
-        return (0,) if self.is_held_as(session, thread, fence) else None
+        if not self.is_held_as(session, thread, fence):
+            return None
+        self._foreseen = self.fence
+        return (0,)
 
     def owned_by(self, session: int, thread: int) -> bool:
         return self.owner == session and self.thread == thread and not self.kept

@@ -151,6 +151,10 @@ class Semaphore(Keepable):
             return None
         return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
 
+    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
+        # The first in line may have his permit on its way.
+        return not self.kept and len(self.waiting) > 1 and arguments[:1] == (True,)
+
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if operation == "keep":
             if self.kept and self.kept == answer and session in self.taken:

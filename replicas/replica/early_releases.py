@@ -4,12 +4,17 @@
 A release that the state would accept is answered as soon as it has its place in the leader's order. Whatever comes to
 this leader afterwards stands behind it, reads too, so whoever hears of it finds the lock free. If the leader is lost
 before the release is chosen, its client says it again to the next one.
+
+An acquire that would only join a line is held back in the same way. It shares the sync of the release that it waits
+for, or of an earlier one, so a lock that many want changes hands with one sync and not two.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from dthreading.wire.messages import Call
+from replicas.machine.core import Machine
 from replicas.objects.base import Replicated
 
 __all__ = ["EARLY_MAX", "HOLD_MS", "EarlyReleases"]
@@ -23,33 +28,35 @@ EARLY_MAX: Final = 256
 
 
 class EarlyReleases:
-    """Those that stand first among the leader's next proposals."""
+    """Those that stand first among the leader's next proposals, and the acquires between them."""
 
     def __init__(self) -> None:
-        self.held: list[Replicated] = []
-        """The object of each."""
+        self.held: list[Replicated | Call] = []
+        """The object of each release; an acquire as it is."""
         self.last = b""
         """The command that was answered early last."""
         self._until_ms = 0
 
-    def hold(self, released: Replicated, body: bytes, now_ms: int) -> None:
+    def hold(self, held: Replicated | Call, now_ms: int) -> None:
         """One more."""
         if not self.held:
             self._until_ms = now_ms + HOLD_MS
-        self.held.append(released)
-        self.last = body
+        self.held.append(held)
 
     def let_go(self) -> None:
         """They wait no longer."""
         self.held.clear()
 
-    def due_ms(self, lined_up: int, now_ms: int) -> int:
+    def due_ms(self, lined_up: int, machine: Machine, now_ms: int) -> int:
         """When they are to be proposed: now, if so many commands are lined up that there is another, or if anybody
-        waits for what they give.
+        would get what he waits for.
         """
         if lined_up > len(self.held):
             return now_ms
-        for released in self.held:
-            if any(released.queues):
+        for held in self.held:
+            if isinstance(held, Replicated):
+                if any(held.queues):
+                    return now_ms
+            elif not machine.would_park(held):
                 return now_ms
         return self._until_ms

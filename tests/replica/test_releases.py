@@ -90,14 +90,71 @@ def test_further_releases_do_not_put_the_first_off() -> None:
 def test_it_goes_at_once_when_somebody_waits() -> None:
     two = Two()
     assert two.call(BOB, "acquire", True, 1) == []
+    two.pass_ms(HOLD_MS, step_ms=1)
     assert two.release() == [EARLY, DONE]
     assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+def test_a_lock_changes_hands_with_one_sync(kind: str) -> None:
+    """Whoever has released it asks again at once, before the log has his release."""
+    two = Two(kind)
+    two.call(BOB, "acquire", True, 1)
+    two.call(BOB, "acquire", True, 2)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    before = two.syncs()
+    for turn, (who, thread) in enumerate([(ANN, 1), (BOB, 1), (BOB, 2), (ANN, 1)]):
+        hold = (two.fence + turn, thread) if kind == "RLock" else (two.fence + turn,)
+        two.held = {Accept}
+        assert two.call(who, "release", *hold, tell=True)[0][0] == Status.PARKED
+        two.call(who, "acquire", True, thread)
+        two.held = set()
+        two.settle()
+    assert two.core.machine.fence == two.fence + 4
+    assert two.syncs() == before + 4
+
+
+def test_an_acquire_that_joins_a_line_goes_after_a_moment() -> None:
+    two = Two()
+    before = two.syncs()
+    two.call(BOB, "acquire", True, 1)
+    assert (two.syncs(), two.core.wake_ms) == (before, two.now_ms + HOLD_MS)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.core.machine.sessions[two.sessions[BOB]].waits
+
+
+def test_and_at_once_when_the_lock_has_become_free() -> None:
+    two = Two()
+    two.held = {Accept}
+    two.call(ANN, "release", two.fence)
+    two.call(BOB, "acquire", True, 1)
+    two.held = set()
+    two.settle()
+    assert two.heard(BOB, two.call_slots) or two.core.wake_ms == two.now_ms
+    two.settle()
+    assert two.heard(BOB, two.call_slots) == [(Status.OK, two.fence + 1)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "who", "arguments", "tell"),
+    [
+        ("Lock", BOB, (False, 1), False),
+        ("Lock", BOB, (True, 1), True),
+        ("Lock", BOB, (), False),
+        ("RLock", ANN, (True, 1), False),
+    ],
+)
+def test_an_acquire_that_has_an_answer_to_hear_is_not_held(
+    kind: str, who: int, arguments: tuple[Any, ...], tell: bool
+) -> None:
+    assert Two(kind).call(who, "acquire", *arguments, tell=tell)
 
 
 def test_also_when_that_one_was_still_on_its_way() -> None:
     two = Two()
     two.held = {Accept}
     two.call(BOB, "acquire", True, 1)
+    two.pass_ms(HOLD_MS, step_ms=1)
     assert two.release() == [EARLY]
     two.held = set()
     two.settle()

@@ -9,6 +9,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
+from replicas.replica.early_releases import HOLD_MS
 from replicas.replica.shares import Shares
 from tests.replica.harness import Group
 
@@ -44,6 +45,8 @@ class Two:
         call = wire.Call(self.sessions[connection], call_slot, number, handle, operation, arguments, False)
         slot = self.core.machine.applied
         self.say(connection, call)
+        if operation == "acquire":
+            self.group.pass_ms(HOLD_MS, step_ms=HOLD_MS)  # one that joins a line is in no hurry
         replies = self.group.replies(connection)[before:]
         refused = [reply for reply in replies if reply.status == wire.Status.ERROR and reply.value[0] == "limit"]
         if refused:
