@@ -8,8 +8,9 @@ command's own bytes, so a copy of something still on its way costs nothing.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final, TypeAlias
 
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 from dthreading.wire.messages import Call
@@ -47,19 +48,15 @@ class Link:
             self.unasked = 0
 
 
-class Pending(NamedTuple):
-    """A command on its way."""
-
-    connection: int | None
-    call: Call | None
-    """What its bytes say, if that is known: so it need not be read once more when it is applied."""
+Pending: TypeAlias = tuple[int | None, Call | None]
+"""A command on its way: its connection; and what its bytes say, if that is known, so that they are read only once."""
 
 
 class ClientTable:
     """The tables of one replica's clients. No decisions: `replica.Replica` takes those."""
 
     def __init__(self) -> None:
-        self._links: dict[int, Link] = {}
+        self._links: defaultdict[int, Link] = defaultdict(Link)
         self._connection_of_session: dict[int, int] = {}
         self._connection_of_nonce: dict[bytes, int] = {}
         # Invariant: insertion order is the order of arrival, so what is passed on again keeps each client's order.
@@ -67,10 +64,7 @@ class ClientTable:
 
     def link(self, connection: int) -> Link:
         """The connection's state, made on first sight."""
-        link = self._links.get(connection)
-        if link is None:
-            link = self._links[connection] = Link()
-        return link
+        return self._links[connection]
 
     def is_here(self, connection: int) -> bool:
         """Whether that connection was seen and has not ended."""
@@ -140,31 +134,32 @@ class ClientTable:
         pending = self._pending
         known = pending.get(body)
         if known is not None:
-            self._discount(known.connection)
-        pending[body] = Pending(connection, call)
+            self._discount(known[0])
+        pending[body] = connection, call
         if connection is not None:
-            self.link(connection).pending += 1
+            self._links[connection].pending += 1
         return known is None
 
     def is_pending(self, body: bytes) -> bool:
         """Whether a command with these bytes is on its way from here."""
         return body in self._pending
 
-    def find(self, body: bytes) -> Pending | None:
-        """What is known of these bytes, if they are on their way from here."""
-        return self._pending.get(body)
+    def call_in(self, body: bytes) -> Call | None:
+        """What these bytes say, if that is known here."""
+        _, call = self._pending.get(body, (None, None))
+        return call
 
     def applied(self, body: bytes) -> Pending | None:
         """Apply sees these bytes, wherever they came from. What is known of them, if they were on their way from here:
         without the connection, if that has ended.
         """
         pending = self._pending.pop(body, None)
-        if pending is None or pending.connection is None:
-            return pending
-        link = self._links.get(pending.connection)
-        if link is None:
-            return Pending(None, pending.call)
-        link.pending -= 1
+        if pending is None:
+            return None
+        connection, call = pending
+        if connection is None or connection not in self._links:
+            return None, call
+        self._links[connection].pending -= 1
         return pending
 
     @property

@@ -48,7 +48,8 @@ class KnownPeers:
     def __init__(self, paxos: Consensus, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
         self._paxos = paxos
         self._met = dict(seeds)
-        self._seen = -1
+        self.seen = -1
+        """The roster's count of changes when `note` looked last. With another one there are other links to be had."""
         self.ruling_since = machine.applied
         """The slot of the present configuration, or a later one: an entry beyond it shows that the change is over, for
         it was chosen by a majority of the new members, and each of these had learned all before it."""
@@ -61,22 +62,18 @@ class KnownPeers:
             self._met[replica] = address
             if len(self._met) > MET_MAX:
                 del self._met[next(iter(self._met))]
-            self._seen = -1
+            self.seen = -1
 
     def exchanged(self, machine: Machine) -> None:
         """The state has leapt to that of a peer's snapshot."""
         self.ruling_since = machine.applied
-        self._seen = -1
-
-    def due(self, machine: Machine) -> bool:
-        """Whether `note` would find that there are other links to be had."""
-        return machine.roster.changes != self._seen
+        self.seen = -1
 
     def note(self, machine: Machine) -> bool:
         """The machine has gone on. Whether there are other links to be had now."""
-        if not self.due(machine):
+        if machine.roster.changes == self.seen:
             return False
-        self._seen = machine.roster.changes
+        self.seen = machine.roster.changes
         for replica in [replica for replica in self._met if self._is_past(replica, machine)]:
             del self._met[replica]
         own, roster = self._paxos.replica, machine.roster

@@ -184,7 +184,7 @@ class Membership:
     @property
     def due(self) -> bool:
         """Whether `note` has something to say."""
-        return not self._announced or self.known_peers.due(self._machine)
+        return not self._announced or self.known_peers.seen != self._machine.roster.changes
 
     def note(self, output: ReplicaOutput) -> None:
         """The machine has gone on: other links may be wanted."""

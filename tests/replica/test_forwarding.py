@@ -63,7 +63,7 @@ def test_all_goes_in_order_and_each_message_has_its_limits(sizes: list[int]) -> 
 def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> None:
     hosting, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
-    assert forwarding.applied(b"two", RETRY_MS - 1).connection == 1
+    assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
     forwarding.mend(2 * RETRY_MS - 2)
     assert not forwarding.unsent, "it flows: something was applied a moment ago"
     forwarding.mend(2 * RETRY_MS - 1)
@@ -72,7 +72,7 @@ def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> No
     assert again.number == 0
     assert again.stream > first.stream
     for body in (b"one", b"three"):
-        assert forwarding.applied(body, 2 * RETRY_MS).connection == 1
+        assert forwarding.applied(body, 2 * RETRY_MS)[0] == 1
     forwarding.mend(9 * RETRY_MS)
     assert not forwarding.unsent, "nothing is pending"
     assert not hosting.pending_count
@@ -151,7 +151,7 @@ def test_a_gap_is_mended_although_nothing_is_pending_any_more() -> None:
     """Or the next command would come after it, too."""
     hosting, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
-    assert forwarding.applied(b"one", 1).connection == 1
+    assert forwarding.applied(b"one", 1)[0] == 1
     forwarding.missed(lost.stream)
     forwarding.mend(20)
     hosting.add(b"two", 1)

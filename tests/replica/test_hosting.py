@@ -11,7 +11,7 @@ def test_what_is_pending_keeps_its_order_and_ends_with_apply() -> None:
     assert hosting.add(b"attach", 1)
     assert hosting.add(b"call", 1)
     assert list(hosting.pending) == [b"attach", b"call"]
-    assert hosting.applied(b"attach").connection == 1
+    assert hosting.applied(b"attach")[0] == 1
     assert hosting.applied(b"attach") is None
     assert list(hosting.pending) == [b"call"]
     assert hosting.link(1).pending == 1
@@ -23,7 +23,7 @@ def test_a_copy_of_what_is_on_its_way_costs_nothing_and_speaks_for_the_newest_co
     hosting.add(b"resume", 1)
     assert not hosting.add(b"resume", 2)
     assert hosting.link(1).pending == 0
-    assert hosting.applied(b"resume").connection == 2
+    assert hosting.applied(b"resume")[0] == 2
 
 
 def test_what_a_gone_connection_said_stays_pending() -> None:
@@ -31,7 +31,7 @@ def test_what_a_gone_connection_said_stays_pending() -> None:
     hosting.add(b"call", 1)
     assert hosting.gone(1) is not None
     assert list(hosting.pending) == [b"call"]
-    assert hosting.applied(b"call").connection is None
+    assert hosting.applied(b"call")[0] is None
     assert hosting.gone(1) is None
 
 
