@@ -13,14 +13,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from dthreading.wire.messages import Call
+from dthreading.wire.messages import Call, ToClient
 from replicas.machine.core import Machine
 from replicas.objects.base import Replicated
 
-__all__ = ["EARLY_MAX", "HOLD_MS", "EarlyReleases"]
+__all__ = ["EARLY_MAX", "HOLD_MS", "EarlyReleases", "LateAnswers"]
 
 HOLD_MS: Final = 2
 """How long a release waits for another command. A client that goes on to its next lock is back by then."""
+
+LATE_MS: Final = 20
+"""How long the log's answer to a release waits for another word to its client. A process that ends may wait as long."""
 
 EARLY_MAX: Final = 256
 """With more commands of a client on their way, none is answered early: each takes a call slot, which replicas remember.
@@ -60,3 +63,25 @@ class EarlyReleases:
             elif not machine.would_park(held):
                 return now_ms
         return self._until_ms
+
+
+class LateAnswers:
+    """The log's answers to releases that were answered early. Nobody waits for one, so it is not worth a write and a
+    wake-up: it leaves ahead of the next word on its connection.
+    """
+
+    def __init__(self) -> None:
+        self.held: dict[int, list[ToClient]] = {}
+        """By connection."""
+        self.until_ms = 0
+
+    def hold(self, connection: int, answer: ToClient, now_ms: int) -> None:
+        """One more."""
+        if not self.held:
+            self.until_ms = now_ms + LATE_MS
+        self.held.setdefault(connection, []).append(answer)
+
+    def take(self, words: list[tuple[int, ToClient]], now_ms: int) -> list[tuple[int, ToClient]]:
+        """Those that leave with these words."""
+        connections = list(self.held) if now_ms >= self.until_ms else [connection for connection, _ in words]
+        return [(connection, answer) for connection in connections for answer in self.held.pop(connection, ())]

@@ -12,7 +12,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
 from replicas.paxos.messages import Accept
 from replicas.replica import core
-from replicas.replica.early_releases import HOLD_MS
+from replicas.replica.early_releases import HOLD_MS, LATE_MS
 from tests.replica.harness import Group
 
 ANN, BOB = 7, 8
@@ -112,6 +112,31 @@ def test_a_lock_changes_hands_with_one_sync(kind: str) -> None:
         two.settle()
     assert two.core.machine.fence == two.fence + 4
     assert two.syncs() == before + 4
+
+
+def handed_on() -> tuple[Two, int]:
+    """Bob has the lock, and Ann waits for it again; the call slot of her release."""
+    two = Two()
+    two.call(BOB, "acquire", True, 1)
+    two.call(ANN, "acquire", True, 2)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.release() == [EARLY]
+    assert two.replies(BOB)[-1].value == two.fence + 1
+    return two, two.call_slots
+
+
+def test_the_log_answers_a_client_that_waits_again_with_its_next_grant() -> None:
+    two, release = handed_on()
+    two.call(BOB, "release", two.fence + 1)
+    assert two.replies(ANN)[-2:] == [Reply(release, 1, *DONE), Reply(release - 1, 1, Status.OK, two.fence + 2)]
+
+
+def test_or_after_a_while() -> None:
+    two, release = handed_on()
+    assert two.core.wake_ms <= two.now_ms + LATE_MS
+    assert not two.core.is_calm
+    two.pass_ms(LATE_MS, step_ms=1)
+    assert two.heard(ANN, release) == [EARLY, DONE]
 
 
 def test_an_acquire_that_joins_a_line_goes_after_a_moment() -> None:
