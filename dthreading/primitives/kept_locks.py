@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from dthreading.primitives.lifetimes import Pin
     from dthreading.primitives.permits_and_tasks import Taken
-    from dthreading.session import ClientSession
+    from dthreading.session import ClientSession, Target
 
 __all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
 
@@ -68,8 +68,8 @@ class Kept(KeepProtocol):
 
     def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
         super().__init__(client, session, pin.target)
-        self.kind, self.arguments = pin.target.kind, pin.target.arguments
-        self._places: int = self.arguments[0] if self.arguments else 1
+        self.target = pin.target
+        self._places: int = self.target.arguments[0] if self.target.arguments else 1
         """How many may hold it at one time."""
         self._record = record
         self._pin: Pin | None = pin
@@ -102,6 +102,10 @@ class Kept(KeepProtocol):
         raise NotImplementedError
 
     # --- threads that use it
+
+    def pin_for(self, target: Target) -> Pin | None:
+        """The keeper's attachment, while it is open, for a target that has none."""
+        return None if self.is_closed or target in self._session.handles else self._pin
 
     def _holders(self) -> list[Turn]:
         """If it is still open afterwards."""
@@ -299,11 +303,21 @@ class Keepable(Entered):
         """Its acquire was interrupted, and it was handed over: gives back what is left of that."""
         raise NotImplementedError
 
+    def _join(self, local: Kept) -> bool:
+        """False: it is of another kind or value, which the group refuses. If it is not attached, it shares the keeper's
+        attachment: after a `delete` its own would mean a new object, and give that what was held of the old one.
+        """
+        target = self._proxy_target
+        if target.kind != local.target.kind or target.arguments != local.target.arguments:
+            return False
+        if (pin := local.pin_for(target)) is not None:
+            self._proxy_target, self._proxy_pin = pin.target, pin
+        return True
+
     def _acquire_local(self, local: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
         """`outer`: how many levels this thread has there already."""
-        target = self._proxy_target
-        if target.kind != local.kind or target.arguments != local.arguments:
-            return self._ask_to_acquire(blocking, timeout)  # the group refuses it
+        if self._proxy_target is not local.target and not self._join(local):
+            return self._ask_to_acquire(blocking, timeout)
         turn = (thread, _thread.allocate_lock(), outer)
         since = local.clock() if timeout > 0 else 0.0
         try:
@@ -326,7 +340,7 @@ class Keepable(Entered):
     def _release_local(self, local: Kept, thread: int) -> bool:
         """False: that thread holds nothing there."""
         turn = local.holder(thread)
-        if turn is None:
+        if turn is None or (self._proxy_target is not local.target and not self._join(local)):
             return False
         try:
             return local.leave(turn)

@@ -16,6 +16,7 @@ from dthreading.connection import runtime
 from dthreading.connection.admin_client import ask_any
 from dthreading.connection.os_calls import monotonic
 from dthreading.connection.unused_objects import is_collecting
+from dthreading.primitives.process_records import stop_keeping
 from dthreading.projects import place_of
 
 if TYPE_CHECKING:
@@ -75,4 +76,5 @@ def delete(name: str, *, namespace: str | None = None) -> bool:
     if namespace is None and settings.by_project:
         caller = sys._getframe(1)  # noqa: SLF001 - the only way to see whose project it is
         namespace = place_of(caller.f_globals, caller.f_code.co_filename).namespace(named=True)
+    stop_keeping()  # or a proxy that is made next could come to the old object before its recall does
     return bool(ask_any(settings, "delete", (settings.namespace if namespace is None else namespace, name)))

@@ -159,7 +159,9 @@ class RLock(Ownable):
             LockLost: our lease ended while we held it, or we were forked under it: it is our parent's.
 
         """
-        local = self._proxy_holds.local if self._proxy_settled else None
+        if not self._proxy_settled:
+            self._proxy_settle()  # as in `acquire`
+        local = self._proxy_holds.local
         if local is not None and self._release_local(local, runtime.thread_token()):
             return
         hold = self._own_hold()

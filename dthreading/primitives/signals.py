@@ -144,7 +144,9 @@ class Semaphore(Taking, Keepable):
         """
         if n < 1:
             raise ValueError("n must be one or more")
-        if self._proxy_settled and (local := self._proxy_taken.local) is not None and local.fence:
+        if not self._proxy_settled:
+            self._proxy_settle()  # as in `acquire`
+        if (local := self._proxy_taken.local) is not None and local.fence:
             if n == 1 and self._release_local(local, runtime.thread_token()):
                 return
             local.close()

@@ -553,3 +553,87 @@ def test_a_deadlock_at_a_kept_semaphore_is_found(start: Programs) -> None:
         DTHREADING_ON_DEADLOCK="raise",
     )
     program.ends(says=("deadlock",), complains=None)
+
+
+# --- proxies that are made for each use
+
+
+@pytest.mark.parametrize("make", ["RLock", "Semaphore"])
+def test_a_new_proxy_releases_what_another_has_acquired(start: Programs, make: str) -> None:
+    """And nothing of it stays on record, which would keep this thread out of the line for ever."""
+    program = start(
+        keeping(f"""
+        from dthreading.primitives.process_records import outliving
+        never_idle()
+        lock = threading.{make}(name="x")
+        for acquire in (lock.acquire, lambda: hold_kept(lock)):
+            acquire()
+            threading.{make}(name="x").release()
+            assert not outliving
+        assert is_kept(lock)
+        """)
+    )
+    program.ends()
+
+
+@pytest.mark.parametrize("make", ["Lock", "Semaphore"])
+def test_what_was_held_of_a_deleted_one_is_not_given_to_the_next(group: Group, start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        never_idle()
+        hold_kept(first := threading.{make}(name="x"))
+        first.release()
+        held = threading.{make}(name="x")
+        held.acquire()
+        say("held")
+        told()
+        while is_kept(held):
+            time.sleep(0.001)
+        try:
+            held.release()
+        except threading.ObjectGone:
+            say("gone")
+        new = threading.{make}(name="x")
+        say(new.acquire(False), new.acquire(False))
+        """)
+    )
+    program.hears("held")
+    assert group.cluster.leader().ask("delete", group.row("x")["namespace"], "x")
+    program.tell()
+    program.ends(says=("gone", "True False"), complains=None)
+
+
+def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
+    """Though the recall is late."""
+    program = start(
+        keeping("""
+        from dthreading.connection import runtime
+        never_idle()
+        hold_kept(old := threading.Semaphore(name="x"))
+        is_busy, is_done = threads.Event(), threads.Event()
+        runtime.client().add_duty(lambda now: is_busy.set() or is_done.wait() and None)
+        is_busy.wait()
+        threading.delete("x")
+        say(bool(is_kept(old)))
+        is_done.set()
+        say(threading.Semaphore(name="x").acquire(False))
+        """)
+    )
+    program.ends(says=("False", "True"), complains=None)
+
+
+@pytest.mark.parametrize(("first", "second"), [("RLock(", "Lock("), ("Semaphore(2,", "Semaphore(3,")])
+def test_another_kind_of_the_same_name_releases_nothing(start: Programs, first: str, second: str) -> None:
+    program = start(
+        keeping(f"""
+        lock, other = threading.{first} name="x"), threading.{second} name="x")
+        for _ in range(2):
+            hold_kept(lock)
+            try:
+                other.release()
+            except threading.ObjectMismatch:
+                say("refused")
+            lock.release()
+        """)
+    )
+    program.ends(says=("refused",) * 2)
