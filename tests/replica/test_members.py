@@ -15,7 +15,7 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Admit
 from replicas.machine.roster import NEWCOMERS_MAX, Roster
 from replicas.paxos import log
-from replicas.paxos.messages import Chosen
+from replicas.paxos.messages import Accept, Chosen
 from replicas.paxos.types import Configuration, Member, Role
 from replicas.replica import reconfiguration
 from replicas.replica.admission import Admission
@@ -417,6 +417,23 @@ def test_a_newcomer_is_dismissed() -> None:
     answer = made.ask(leader, "join", "new", b"new", "", new)
     assert answer["removed"]
     assert made.join("again") == new + 1, "no id is given twice"
+
+
+@pytest.mark.parametrize("by", ["an operator", "another directory at its address"])
+def test_a_newcomer_whose_dismissal_is_on_its_way_is_not_made_a_member(by: str) -> None:
+    """It would be told that it was removed, and end; and then be a member that never votes."""
+    made, leader = group(3)
+    new = made.join("new")
+    made.pass_ms(PARTNER_MS - 200)
+    assert made.members(leader) == (1, 2, 3)
+    made.held = {Accept}
+    made.ask(leader, *(("remove", "new") if by == "an operator" else ("join", "new", b"another", "", 0)))
+    made.pass_ms(400)
+    assert not made.replicas[leader].paxos.changing
+    made.held = set()
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(made.leader()) == (1, 2, 3)
+    assert made.replicas[leader].machine.roster.has_left(new)
 
 
 def test_an_address_means_whom_it_belongs_to_now() -> None:
