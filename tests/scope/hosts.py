@@ -19,6 +19,7 @@ from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member
 from replicas.paxos.types import Output as PaxosOutput
 from replicas.paxos.values import encode_ballot
 from replicas.replica.core import Replica
+from replicas.replica.early_releases import EarlyReleases
 from replicas.replica.leases import Leases
 from replicas.replica.peer_messages import Forward
 from tests.scope.clients import LOG_PLACE, REPLICA_PLACES, ClientProcess, Lapsed, LockScope, Said
@@ -206,6 +207,7 @@ class HostProcess(Process):
     def _take(self, replica: Replica) -> list[Output]:
         paxos: Any = replica.paxos
         outputs = []
+        replica._releases = EarlyReleases()  # here no time passes, so nothing is held back
         taken = replica.take()
         for target, message in taken.send_now:
             outputs.append(Output(REPLICA_PLACES[target - 1], Passed(self.number, paxos.ballot, message)))
