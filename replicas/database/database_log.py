@@ -155,6 +155,10 @@ class DatabaseLog:
         """Whether `hand_over` has not reached the database yet."""
         return self._successor is not None
 
+    def entries_after(self, slot: int) -> list[Entry]:
+        """Asked before a newcomer is made a member, and there are none here."""
+        raise NotImplementedError
+
     def present(self) -> frozenset[int]:
         """Members are those that are connected to the database."""
         return frozenset(self.configuration.ids if self.leads else ())

@@ -240,6 +240,10 @@ class Paxos:
         """Whether a change of the members is proposed and not chosen yet."""
         return self._leadership is not None and bool(self._leadership.barrier)
 
+    def entries_after(self, slot: int) -> list[Entry]:
+        """Those of this replica's log, chosen or not. `slot` is not before the last snapshot's."""
+        return self._log.span(slot + 1, self._log.last)
+
     def confirm(self, token: object) -> bool:
         """Ask whether this replica still leads, by a heartbeat round that starts after now; False when it does not
         lead.

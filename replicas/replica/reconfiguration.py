@@ -8,13 +8,16 @@ could not carry on alone.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 from typing import Final
 
+from dthreading.errors import ProtocolError
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Admit, Dismiss, codec
 from replicas.machine.roster import Newcomer
 from replicas.paxos.consensus import Consensus
-from replicas.paxos.values import Member
+from replicas.paxos.values import EntryKind, Member
 from replicas.replica.peer_messages import Learning
 
 __all__ = ["Learner", "Reconfiguration"]
@@ -131,13 +134,21 @@ class Reconfiguration:
             self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
             return
         self.hindrance = (self._reason_to_wait(near, now_ms) or self.objection(new, now_ms)) if near else ""
-        if self.hindrance or not near:
+        if self.hindrance or not near or self._is_roster_changing():
             return
         if self._paxos.replica not in new and len(self._paxos.configuration.members) > 1:
             # It is the leader's own place that is taken: another one does it.
             self._paxos.hand_over(next(iter(self.successors(new)), None))
         else:
             self.propose(new)
+
+    def _is_roster_changing(self) -> bool:
+        """Whether an entry that is not applied yet may dismiss a newcomer: that one ends, and must not be a member."""
+        for entry in self._paxos.entries_after(self._machine.applied):
+            with contextlib.suppress(ProtocolError):
+                if entry.kind == EntryKind.COMMAND and type(codec.decode(entry.value)) in {Admit, Dismiss}:
+                    return True
+        return False
 
     def is_near(self, replica: int, now_ms: int) -> bool:
         """Whether that newcomer is heard, and could vote at once."""
