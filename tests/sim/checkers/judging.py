@@ -21,14 +21,17 @@ def judged(reference: Reference, entry: Entry, command: Any, effects: Effects) -
     assert [_name(said) for said in given] == [_name(said) for said in expected], (
         f"slot {entry.slot} is {command}: it should answer {expected}, and answers {given}"
     )
-    fences: list[int] = []
+    fences: dict[int, int] = {}  # by pledge: a `holder` that was deferred tells of a grant of the same entry
     for ours, theirs in zip(expected, given, strict=True):
         if has_pledge(ours[4]):
             reference.redeem(ours, theirs[4])
-            fences.append(theirs[4] if type(theirs[4]) is int else max(theirs[4]))
+            pairs = [(ours[4], theirs[4])] if type(theirs[4]) is int else zip(ours[4], theirs[4], strict=True)
+            for pledge, fence in pairs:
+                if has_pledge(pledge):
+                    assert fences.setdefault(id(pledge), fence) == fence, f"two fences for one grant: {given}"
             continue
         assert ours[4] == theirs[4], f"slot {entry.slot} is {command}: it should answer {ours}, and answers {theirs}"
-    reference.fences_given(fences)
+    reference.fences_given([*fences.values()])
     assert [*effects.ended] == reference.ended, f"slot {entry.slot}: {effects.ended} end, not {reference.ended}"
     return given
 
