@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A member is mostly replaced right after it was lost, so while the others elect: that is no reason to refuse."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from replicas.daemon.settings.address import BadOptions
+from replicas.installing.remote import group_commands
+from replicas.installing.remote.group_commands import Group
+from replicas.installing.remote.remote_replica import Site
+
+HOSTS = ["one", "two", "three"]
+
+
+class AcceptedError(Exception):
+    """The command has gone on to the hosts."""
+
+
+def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
+    """At each look those hosts answer that name a leader, or none. The last look stays."""
+    coming = list(looks)
+
+    def ask(*_: str) -> tuple[int, str]:
+        leaders = coming.pop(0) if len(coming) > 1 else coming[0]
+        alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0}
+        answers = [
+            {**alike, "address": host, "replica": HOSTS.index(host) + 1, "leader": leader}
+            for host, leader in leaders.items()
+        ]
+        return 1, json.dumps({"replicas": answers, "worries": []})
+
+    sites = []
+    for host in HOSTS:
+        facts = SimpleNamespace(is_running=host in looks[-1], version="1", options={}, files={})
+        site = Mock(address=host, trouble="", facts=facts, ask=ask, lacks=Mock(side_effect=AcceptedError))
+        site.name = host
+        sites.append(site)
+    Group(Mock(secret_file=folder / "secret"), sites).replace("one", "one")
+
+
+@pytest.fixture(autouse=True)
+def _no_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group_commands, "AGAIN_S", 0)
+    monkeypatch.setattr(Site, "look", Mock())
+
+
+@pytest.mark.parametrize(
+    "meanwhile",
+    [{"two": None, "three": None}, {"two": 1, "three": None}, {"two": 2, "three": None}, {"two": 2}],
+    ids=["nobody leads", "one names the lost leader", "one has not heard of the new one", "one answers late"],
+)
+def test_an_election_is_waited_for(meanwhile: dict[str, int | None], tmp_path: Path) -> None:
+    with pytest.raises(AcceptedError):
+        replace_the_first(meanwhile, meanwhile, {"two": 2, "three": 2}, folder=tmp_path)
+
+
+def test_without_a_majority_the_refusal_comes_at_once(tmp_path: Path) -> None:
+    with pytest.raises(BadOptions, match="the group does not serve"):
+        replace_the_first({"two": None}, {"two": 2}, folder=tmp_path)
+
+
+def test_an_election_that_does_not_end_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group_commands, "ELECTION_S", 0)
+    with pytest.raises(BadOptions, match="the group does not serve"):
+        replace_the_first({"two": None, "three": None}, folder=tmp_path)
