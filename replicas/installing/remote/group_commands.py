@@ -26,6 +26,9 @@ T = TypeVar("T")
 WAIT_S: Final = 180.0
 """How long replicas that run may take to answer, to find each other and to catch up: a large state is read slowly."""
 
+ELECTION_S: Final = 30.0
+"""How long members that are a majority may take to agree on a leader: several rounds of a long timeout."""
+
 AGAIN_S: Final = 0.5
 """Between two looks meanwhile."""
 
@@ -56,6 +59,19 @@ class View(NamedTuple):
         """The members that hear a leader, and have caught up."""
         heard = {address for address, one in self.answers.items() if one["leader"] and one["behind"] <= BEHIND_MAX}
         return {address for address in heard if self.answers[address]["replica"] == self.members.get(address)}
+
+    def is_electing(self, running: set[str]) -> bool:
+        """Whether a majority of the members runs, at those addresses, and not all of them follow one who answers."""
+        members = self.members
+        voters = {
+            address: one["leader"]
+            for address, one in self.answers.items()
+            if one["cluster"] and one["replica"] == members.get(address)
+        }
+        late = (running & members.keys()) - self.answers.keys()
+        if len(voters) + len(late) <= len(members) // 2:
+            return False
+        return bool(late) or not {*voters.values()} <= {members[address] for address in voters}
 
     def is_well(self, members: list[str]) -> bool:
         """Whether these all serve, hear each other, and agree on who is a member."""
@@ -124,7 +140,7 @@ class Group:
 
     def replace(self, name: str, successor: str) -> int:
         """A new replica takes the place of that member: on `successor`, else on a spare host, else where it is."""
-        view = self._view(self._addresses)
+        view = self._view_after_election()
         members = view.members
         old = next((site for site in self._sites if name in {site.name, site.address}), None)
         address = (
@@ -389,6 +405,14 @@ class Group:
         if (found := document(said)) is None:
             raise StepFailed(f"{self._asker.name} cannot ask the group: {said}")
         return View({one["address"]: one for one in found["replicas"] if "error" not in one}, found["worries"])
+
+    def _view_after_election(self) -> View:
+        """Or the last one, if the election does not end."""
+        running = {site.address for site in self._reached if site.facts.is_running}
+        deadline = time.monotonic() + ELECTION_S
+        while (view := self._view(self._addresses)).is_electing(running) and time.monotonic() < deadline:
+            time.sleep(AGAIN_S)
+        return view
 
     def _until_well(self, members: list[str]) -> View:
         return self._until(members, lambda view: view.is_well(members), self._at(members))
