@@ -42,10 +42,11 @@ class KeepProtocol:
         """Invariant: once True, always."""
         self._client, self._service, self.clock = client, client._service, client._clock
         self._session = session
+        self.target = target
         self._link = self._service.dialer.link
         self._pid = os.getpid()
         self._token = new_token()
-        self._call = PendingCall(target, "keep", (self._token,), ACQUIRE, wake=self)
+        self._call = PendingCall(target, "keep", (self._token,), ACQUIRE, others=(target,), wake=self)
         self._call.within = session.id
         self._is_asked = self._is_given_back = False
         self._trusted_until = self.clock()
@@ -88,7 +89,7 @@ class KeepProtocol:
             return
         service = self._service
         if self.fence:
-            call = PendingCall(self._call.target, "give_back", (self._token, held), RELEASE)
+            call = PendingCall(self.target, "give_back", (self._token, held), RELEASE)
             call.within, call.unwaited = self._session.id, True
             try:
                 self._session.begin(call)
@@ -112,6 +113,7 @@ class KeepProtocol:
                 return None
             self._is_asked, self._trusted_until = True, now
             self._service.closers.add(self.close)
+            call.target = self._oldest_attachment()
             session.submit(call)
         idle_at = self._trusted_until + IDLE_S
         if is_safe and now < idle_at and not self.is_closed and self._token not in dialer.recalled:
@@ -122,6 +124,17 @@ class KeepProtocol:
         self._service.closers.discard(self.close)
         self._end(idle=now >= idle_at and self.fence != 0)
         return None
+
+    def _oldest_attachment(self) -> Target:
+        """The attachment through which the group is asked.
+
+        All proxies of a name take turns in the kept lock, so all must mean the same object. If any of them is still
+        attached to a deleted predecessor, the oldest one is, and the group refuses the request.
+        """
+        own = self.target
+        alike = (own.namespace, own.kind, own.arguments)
+        namesakes = (other for other in self._session.handles if other.name == own.name)
+        return next((other for other in namesakes if (other.namespace, other.kind, other.arguments) == alike), own)
 
     def locked(self) -> bool:
         """It stands for the lock that a caller sleeps on: see `reader.tell`."""

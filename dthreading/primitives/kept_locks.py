@@ -68,7 +68,6 @@ class Kept(KeepProtocol):
 
     def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
         super().__init__(client, session, pin.target)
-        self.target = pin.target
         self._places: int = self.target.arguments[0] if self.target.arguments else 1
         """How many may hold it at one time."""
         self._record = record
@@ -126,7 +125,7 @@ class Kept(KeepProtocol):
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: it is closed, and now is the time to ask the group, and then for `has_asked`."""
+        """As `acquire`. None: it is closed and this turn is first; the caller asks the group, then calls `step_out`."""
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self._is_full():
             return False
@@ -191,17 +190,6 @@ class Kept(KeepProtocol):
         if line:
             self._wake_front()
         return True
-
-    def has_asked(self, turn: Turn) -> None:
-        """It waits in the group from now on. The next one must not overtake a call that has yet to be attached."""
-
-        def make_way(_now: float) -> None:
-            self.step_out(turn)
-
-        if self._service.is_behind():
-            self._client.add_duty(make_way)
-        else:
-            self.step_out(turn)
 
     def _wake_front(self) -> None:
         """All of them: who leaves does not know how many others have just done so."""
@@ -329,7 +317,7 @@ class Keepable(Entered):
                 return self.acquire(blocking, timeout)
             if timeout > 0:
                 timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._ask_to_acquire(blocking, timeout, functools.partial(local.has_asked, turn))
+            return self._ask_to_acquire(blocking, timeout, functools.partial(local.step_out, turn))
         except BaseException:
             is_held = local.hands_over(turn)
             local.step_out(turn)

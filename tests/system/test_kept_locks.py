@@ -603,6 +603,49 @@ def test_what_was_held_of_a_deleted_one_is_not_given_to_the_next(group: Group, s
     program.ends(says=("gone", "True False"), complains=None)
 
 
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
+def test_a_proxy_of_a_deleted_one_takes_no_turn_in_the_next(start: Programs, make: str) -> None:
+    """The next one is kept only once that proxy is gone."""
+    program = start(
+        keeping(f"""
+        never_idle()
+        with (old := threading.{make}(name="x")):
+            pass
+        threading.delete("x")
+        new = threading.{make}(name="x")
+        for _ in range(200):
+            with new:
+                pass
+        try:
+            say(old.acquire())
+        except threading.ObjectGone:
+            say("gone")
+        say(new.acquire(False))
+        new.release()
+        del old
+        hold_kept(new)
+        """)
+    )
+    program.ends(says=("gone", "True"), complains=None)
+
+
+def test_it_stays_kept_when_an_older_proxy_goes(start: Programs) -> None:
+    program = start(
+        keeping("""
+        never_idle()
+        with (older := threading.Lock(name="x")):
+            pass
+        hold_kept(lock := threading.Lock(name="x"))
+        del older
+        threading.Event(name="detachments go with this").set()
+        say(is_kept(lock), lock.fence > 0)
+        lock.release()
+        say(lock.locked())
+        """)
+    )
+    program.ends(says=("True True", "False"))
+
+
 def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
     """Though the recall is late."""
     program = start(
