@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's leave to keep a lock or semaphore in this process: how it is asked for, and when it is given back.
+"""The group's permission to keep a lock or semaphore in this process: how it is requested, and when it is given back.
 
-To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own. Who
-is inside meanwhile is the matter of `primitives/kept_locks.py`.
+To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own.
+`primitives/kept_locks.py` decides which thread holds it meanwhile.
 """
 
 # ruff: noqa: SLF001 - this is a part of the client
@@ -22,14 +22,15 @@ if TYPE_CHECKING:
 __all__ = ["IDLE_S", "KeepProtocol"]
 
 IDLE_S: Final = 1.0
-"""A lock that nobody has taken or released for so long goes back: a process that is stopped later keeps nobody waiting,
-and the group knows the thread of a long hold."""
+"""A lock that nobody has acquired or released for this long goes back. So a process that is stopped later blocks
+nobody, and the group learns which thread has a long hold.
+"""
 
 TRUST_S: Final = 0.001
-"""How long one look at the lease lasts."""
+"""How long one check of the lease is trusted."""
 
 KEPT_MAX: Final = 100
-"""So many locks are kept at one time: the service thread looks at each in every turn."""
+"""The most locks that are kept at one time: the service thread checks each of them in every turn."""
 
 
 class KeepProtocol:
@@ -37,9 +38,9 @@ class KeepProtocol:
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
         self.fence = 0
-        """That of the session's hold, once the group has given it. A semaphore has none, and answers the token."""
+        """The fence of the session's hold, once granted. For a semaphore, which has none, the token."""
         self.is_closed = False
-        """Invariant: once True, always."""
+        """Invariant: once True, it stays True."""
         self._client, self._service, self.clock = client, client._service, client._clock
         self._session = session
         self.target = target
@@ -51,31 +52,33 @@ class KeepProtocol:
         self._is_asked = self._is_given_back = False
         self._trusted_until = self.clock()
 
-    # --- what the lock does about it
+    # --- implemented by `Kept`
 
     def _begin(self) -> bool:
-        """The group is about to be asked. False: there is no need."""
+        """Called before the group is asked. False: there is no need to ask."""
         raise NotImplementedError
 
     def _open(self) -> None:
-        """It is kept."""
+        """Called when the group has agreed."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """Nobody gets in any more, and it goes back. Any thread, any time, and again; never waits."""
+        """Admits no more threads, and gives the lock back. Idempotent, safe in any thread, and never waits."""
         raise NotImplementedError
 
     def _end(self, *, idle: bool) -> None:
-        """All is said."""
+        """Called last, when nothing remains to be sent."""
         raise NotImplementedError
 
     # --- any thread
 
     def _renew(self) -> None:
-        """Closes it unless the lease runs; and for a finalizer in the service thread, whose session is another."""
+        """Checks the lease, and closes if it is in doubt. Also closes in the service thread, whose finalizers use
+        another session.
+        """
         if self.clock() < self._trusted_until + TRUST_S:
-            # Busy threads would keep the service thread from the interpreter, and a recall waiting, for many
-            # switch intervals.
+            # Yield the GIL: busy threads would starve the service thread, and delay a recall, for many switch
+            # intervals.
             self._client.give_way()
         until = self.clock() + TRUST_S
         if self._session.runs(until) and os.getpid() == self._pid and not self._service.is_served_here():
@@ -84,7 +87,9 @@ class KeepProtocol:
             self.close()
 
     def _give_back(self, held: int) -> None:
-        """`held`: by which thread, or how many permits; 0: nothing. Said before whatever the caller says next."""
+        """Sends `give_back` ahead of the caller's next call. `held`: the holding thread or the number of held permits,
+        or 0.
+        """
         if self._is_given_back or os.getpid() != self._pid:
             return
         service = self._service
@@ -104,7 +109,7 @@ class KeepProtocol:
     # --- the service thread
 
     def look(self, now: float) -> float | None:
-        """When to look again; None: it is over."""
+        """Advances the protocol. Returns when to be called again; None: keeping has ended."""
         session, dialer, call = self._session, self._service.dialer, self._call
         # A recall may have been lost with a connection.
         is_safe = session.ready and session.runs(now) and dialer.link is self._link
@@ -137,7 +142,7 @@ class KeepProtocol:
         return next((other for other in namesakes if (other.namespace, other.kind, other.arguments) == alike), own)
 
     def locked(self) -> bool:
-        """It stands for the lock that a caller sleeps on: see `reader.tell`."""
+        """With `release`, stands in for the lock that a caller sleeps on: see `reader.tell`."""
         return self._call.settled and not (self._call.finished or self._call.abandoned)
 
     def release(self) -> None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects of users' classes for coroutines: the same stubs, on a stand-in whose calls are awaited.
 
-What a method has done cannot be undone. So a cancelled call waits for the group's verdict: either it has not happened,
-and is cancelled; or it has, and returns, and the task is cancelled at its next await.
+What a method has done cannot be undone, so a cancelled call waits for the group's verdict. If it has not run, it is
+cancelled. If it has, it returns, and the task is cancelled at its next await.
 """
 
 # ruff: noqa: SLF001 - the underscore is for users
@@ -25,11 +25,11 @@ from dthreading.session.calls import READ, Question
 __all__ = ["Awaited", "Caller"]
 
 _first_calls: Final = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int], asyncio.Lock]()
-"""By loop and proxy: where calls stand in line until the group has the class, so that none overtakes another."""
+"""By loop and proxy, the lock at which calls queue until the group has the class, so that none overtakes another."""
 
 
 class Caller:
-    """Stands in for the object while a method hands on its arguments."""
+    """Takes the place of `self` in a method's stub, to make its call a coroutine."""
 
     def __init__(self, owner: Shared) -> None:
         self._owner = owner
@@ -49,7 +49,7 @@ class Caller:
         return Awaited(owner) if result is owner else result
 
     async def _ask_with_class(self, method: Method, arguments: tuple[Any, ...]) -> Any:
-        """Brings the class where the group lacks it, or says why it cannot."""
+        """Makes the call, and registers the class first if the group lacks it."""
         try:
             return await self._ask(method, arguments)
         except TypeError as mismatch:
@@ -63,7 +63,7 @@ class Caller:
 
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         owner = self._owner
-        pin = owner._proxy_pin  # held to the end: another thread may turn the proxy while this call is on its way
+        pin = owner._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
         question = Question(pin.target, method.operation, arguments, method.policy)
         if method.policy is READ:
             return (await event_loops.ask(question)).value
@@ -86,7 +86,7 @@ class Caller:
 
 
 class _Leaving(NamedTuple):
-    """The same for `__exit__`, which happens whatever becomes of its task."""
+    """As `Caller`, for `__exit__`, which is sent even if its task is cancelled."""
 
     owner: Shared
 

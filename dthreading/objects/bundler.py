@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a living class to the program that a host loads: its text, that of the user's functions and classes which it
-uses, their constants, and imports of all else. What a program does besides stays here.
+"""Bundles a live class into the program that a host loads: its source, that of the user's functions and classes which
+it uses, their constants, and imports of everything else. The rest of the user's code is not sent.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from dthreading.wire.module_names import module_name
 __all__ = ["NotYet", "Packed", "pack", "plain_class"]
 
 PLAIN: Final = "__plain__"
-"""Where a replicated class keeps the class as it was written."""
+"""The attribute in which a replicated class keeps the undecorated class."""
 
 _LASTING: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
 
@@ -58,7 +58,7 @@ _FIRST: Final = (
     "enum", "fractions", "functools", "heapq", "itertools", "json", "math", "operator", "random", "string", "time",
     "typing",
 )  # fmt: skip
-"""Where a function or class is looked for first: the module that it names itself differs between versions of Python."""
+"""The modules in which a function or class is looked for first: its `__module__` differs between versions of Python."""
 
 
 class NotYet(Refusal):
@@ -70,14 +70,14 @@ class Packed(NamedTuple):
 
     program: Program
     classes: dict[str, type]
-    """Those whose instances may travel, by the names that a host has for them."""
+    """The classes whose instances may travel, by the names that a host has for them."""
     origin: Origin
     needs_packages: bool
-    """It imports what is not Python's own."""
+    """Whether it imports anything outside the standard library."""
 
 
 class _NoValue(Refusal):
-    """What a name means cannot be said by its value: the statement that has made it may do."""
+    """A name cannot be bundled by its value; the statement that assigns it may do instead."""
 
 
 def plain_class(cls: Any) -> Any:
@@ -94,7 +94,7 @@ def pack(cls: type) -> Packed:
 
 
 class _Use(NamedTuple):
-    """A name in a text that is not made there."""
+    """A name that a definition uses and does not define."""
 
     name: str
     line: int
@@ -105,24 +105,24 @@ class _Packer:
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
         self._taken: dict[int, tuple[str, str]] = {}
-        """By identity, the module and name of each class and function."""
+        """By id, the module and name of each bundled class and function."""
         self._bound: dict[tuple[str, str], object] = {}
         """What each name of each module means."""
         self._closed: set[tuple[str, str]] = set()
-        """Those that only a function around the text knows."""
+        """The names that are closure variables."""
         self._kept: list[object] = []
         self._computed: list[tuple[type, ast.ClassDef, str]] = []
         self._set_up: list[Part] = []
         self._places: list[tuple[str, int]] = []
-        """File and line of what was taken; the first is the replicated class's."""
+        """File and line of each bundled definition; the first is the replicated class's."""
         self.needs_packages = False
 
     def take(self, thing: Any) -> str:
-        """A class or function, with all that it uses; returns the name that it has in a host."""
+        """Bundles a class or function with all that it uses. Returns the name that it has in a host."""
         known = self._taken.get(id(thing))
         if known is not None:
             return ".".join(known)
-        written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have made another one of it
+        written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have wrapped it
         statement, file = text_of(written)
         self._places.append((file, statement.lineno))
         sample = written if isinstance(written, FunctionType) else next(functions_of(thing), None)
@@ -167,7 +167,7 @@ class _Packer:
             self.parts.append(part)
 
     def constants(self) -> Iterator[tuple[str, bytes]]:
-        """Attributes of classes that another run of their text might give otherwise, or not at all."""
+        """The class attributes that are computed, so that running the class body again might give other values."""
         data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
         for cls, statement, file in self._computed:
             fixed = {one for inner in statement.body if not _calls(inner) for one in _made_by(inner)}
@@ -185,7 +185,7 @@ class _Packer:
                 self._note_classes(inner, module, f"{name}.{inner_name}")
 
     def _take_data(self, found: Any, where: _Where) -> None:
-        """What stands in an annotation: instances of the user's classes there may be passed."""
+        """Bundles the user's classes that an annotation names, since their instances may be passed."""
         for part in get_args(found):  # Thing = Order | Job
             self._take_data(part, where)
         found = plain_class(found)
@@ -201,7 +201,7 @@ class _Packer:
 
     @contextlib.contextmanager
     def _whole(self) -> Iterator[None]:
-        """What is refused in there has left nothing behind."""
+        """Rolls the bundle back if the body raises Refusal."""
         before = [*self.parts], {**self.classes}, {**self._taken}, {**self._bound}, {*self._closed}, [*self._computed]
         try:
             yield
@@ -212,7 +212,7 @@ class _Packer:
     # --- names
 
     def _need(self, use: _Use, where: _Where) -> None:
-        """Whatever a text names comes along, or is imported."""
+        """Bundles or imports whatever a used name refers to."""
         name = use.name
         if name not in where.names:
             if not hasattr(builtins, name):
@@ -226,7 +226,7 @@ class _Packer:
             return
         if name in where.closed:
             self._closed.add((where.module, name))
-        if (where.module, name) in self._closed and known != value:  # all of a module's names are in one place there
+        if (where.module, name) in self._closed and known != value:  # a host has one namespace per module
             why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
             raise _NoValue(why, use.line)
         try:
@@ -267,7 +267,7 @@ class _Packer:
             self._assign(where, name, value, self._constant(value, use, where))
 
     def _by_statement(self, value: Any, use: _Use, where: _Where) -> bool:
-        """A pattern, a logger, an instance: a host makes it as its module did. False: nothing there says how."""
+        """Bundles the statement that makes the value (a pattern, a logger, an instance). False: there is none."""
         name, statement = use.name, binding_of(use.name, where.file)
         module, original = where.names.get(f"${name}", (None, name))
         if module is None and isinstance(statement, ast.ImportFrom):
@@ -294,7 +294,9 @@ class _Packer:
         return True
 
     def _take_set_up(self, value: Any, made: ast.stmt, where: _Where) -> None:
-        """What its module has done to it since, until the class was defined. How to log is the host's matter."""
+        """Bundles the statements that modify the value before the class is defined. Logging set-up is
+        left to the host.
+        """
         file, line = self._places[0]
         home = type(value).__module__
         is_users = home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names)
@@ -305,7 +307,7 @@ class _Packer:
                 self._take_statement(None, statement, where, sets_up=True)
 
     def _take_mark(self, mark: object, use: _Use, where: _Where) -> None:
-        """`MISSING = object()`."""
+        """Bundles a sentinel, `MISSING = object()`, as an enum with one member."""
         if id(mark) in self._taken:
             return
         name = use.name
@@ -386,7 +388,7 @@ class _Packer:
         return self._named(get_origin(cls) or cls, use, where)
 
     def _shared(self, value: Any, use: _Use, where: _Where) -> ast.expr:
-        """The same for a list, dict or set that never changes, with functions and classes in it."""
+        """As `_constant`, for a list, dict or set that never changes and may contain functions and classes."""
 
         def part(one: Any) -> ast.expr:
             if type(one) in SHARED:
@@ -408,7 +410,7 @@ class _Packer:
         )
 
     def _named(self, thing: Any, use: _Use, where: _Where) -> ast.expr:
-        """A name that means this class or function where a constant is made, whatever else has that name."""
+        """An expression for this class or function, under a name that nothing can shadow."""
         own = thing.__name__
         if thing.__module__ == "builtins" and vars(builtins).get(own) is thing:
             return ast.Name(own, ast.Load())
@@ -418,22 +420,22 @@ class _Packer:
 
 
 class _Where(NamedTuple):
-    """In which text a name stands."""
+    """The definition in which a name is used."""
 
     module: str
     names: dict[str, Any]
     file: str
     own: str
-    """The class or function that the text defines."""
+    """The name of the class or function that is defined."""
     closed: frozenset[str] = frozenset()
-    """Those of the names that only the function around it knows."""
+    """Which of the names are closure variables."""
     attributes: dict[str, list[str]] = {}  # noqa: RUF012 - never changed
-    """By name, the attributes that the text asks it for, and theirs: "dom" and "dom.Node"."""
+    """By name, the attribute paths that the definition reads from it: "dom" and "dom.Node"."""
 
 
 @contextlib.contextmanager
 def _placed(file: str) -> Iterator[None]:
-    """What is refused in there stands in that file, unless it says otherwise."""
+    """Adds the file to a Refusal from the body that has none."""
     try:
         yield
     except Refusal as refusal:
@@ -465,20 +467,20 @@ def _made_by(statement: ast.stmt) -> list[str]:
 
 
 def _is_hidden(made: Any, name: str, where: _Where) -> bool:
-    """Whether what a function has made is a decorator's stand-in for that name, or has none of its own."""
+    """Whether a locally defined function is a decorator's wrapper for that name, or a lambda assigned to it."""
     statement = None if name in where.closed else binding_of(name, where.file)
     return isinstance(statement, ast.FunctionDef) or (statement is not None and made.__name__ == "<lambda>")
 
 
 def _is_typed(cls: type, names: dict[str, Any]) -> bool:
-    """Whether a package has had a hand in making it, and may have read its annotations."""
+    """Whether a third-party package took part in making the class, and may have read its annotations."""
     homes = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
     foreign = [one for one in homes if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
     return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
 
 
 def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
-    """The module from which a host imports a function or class, and its name there. None: its text comes along."""
+    """The module from which a host imports a function or class, and its name there. None: its source is bundled."""
     name = getattr(value, "__name__", None)
     if not callable(value) or not isinstance(name, str):
         return None
@@ -501,20 +503,20 @@ def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
 
 
 def _has_text(value: Any) -> bool:
-    """Whether it is a class or function of somebody's, decorated or not."""
+    """Whether it is a class or a Python function, decorated or not, other than a built-in one."""
     if isinstance(value, type):
         return value.__module__ != "builtins"
     return isinstance(getattr(value, "__wrapped__", value), FunctionType)
 
 
 def _is_pythons(thing: Any) -> bool:
-    """Whether it is a function or class of Python's own modules, whose text differs between versions."""
+    """Whether it is a function or class of the standard library, whose source differs between versions."""
     home = getattr(thing, "__module__", None) or ""
     return isinstance(thing, type | FunctionType) and home.partition(".")[0] in sys.stdlib_module_names
 
 
 def _uses(statement: ast.stmt) -> list[_Use]:
-    """The names that a text uses and does not make, each once: the compiler knows best which these are."""
+    """The global names that a statement uses and does not define, read from its bytecode."""
     code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
     seen: dict[str, int] = {}
     pending = [code]

@@ -23,12 +23,12 @@ class ClassInfo:
 
     @cached_property
     def packed(self) -> Packed:
-        """The program that a host loads. It is made anew as long as parts of it are not there yet."""
+        """The program that a host loads. Not cached while it raises because names are still undefined."""
         return pack(self.cls)
 
     @cached_property
     def digest(self) -> str:
-        """Of that program."""
+        """The digest of that program."""
         return self.packed.program.digest
 
     @cached_property
@@ -37,7 +37,7 @@ class ClassInfo:
         return Data(self.packed.classes)
 
     def described(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, ...]:
-        """What an object is made of, for an attachment."""
+        """The arguments of an attachment: class name, constructor arguments, version and digest."""
         made_of = self.data.dumps([list(arguments), named])
         if len(made_of) > BEGINNING_BYTES_MAX:
             raise LimitExceeded(

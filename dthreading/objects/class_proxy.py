@@ -34,7 +34,7 @@ __all__ = ["Method", "Shared", "shared_class"]
 
 
 NO_CLASSES: Final = "'Object' is no kind of object"
-"""What a group answers that has never heard of classes, as replicas of 0.1.0 do."""
+"""The error of a group that does not support classes, such as one of version 0.1.0."""
 
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
@@ -49,7 +49,7 @@ class Method(NamedTuple):
 
 
 _pointing: Final = _thread.RLock()
-"""Held for a few lines, while a proxy turns to an object whose class the group knows by now."""
+"""Held briefly while a proxy re-attaches after its class was registered."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_pointing._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
 
@@ -82,7 +82,7 @@ class Shared(Proxy):
         if name is None:
             self._proxy_init(None, *described)
         else:
-            self._proxy_be(name_given(self, name, 1, alone=True), described)  # whose it is: the caller's of `named`
+            self._proxy_be(name_given(self, name, 1, alone=True), described)  # in the namespace of `named`'s caller
 
     def _proxy_settle(self) -> None:
         if not self._proxy_target.arguments:
@@ -90,7 +90,7 @@ class Shared(Proxy):
         super()._proxy_settle()
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
-        self._shared_ask(*self._proxy_probe, policy, seconds)  # it may have to bring the class
+        self._shared_ask(*self._proxy_probe, policy, seconds)  # it may have to register the class
 
     def _shared_call(self, method: Method, values: list[Any], seconds: float | None = None) -> Any:
         arguments = self._shared_arguments(method, values)
@@ -103,13 +103,13 @@ class Shared(Proxy):
         return self._shared_result(answer)
 
     def _shared_arguments(self, method: Method, values: list[Any]) -> tuple[Any, ...]:
-        """Those of the operation that calls `method`."""
+        """The arguments of the operation that calls `method`."""
         if method.name == "__exit__":
             values = [_told(value) for value in values]
         return method.name, self._shared_known.data.dumps(values) if values else NO_ARGUMENTS
 
     def _shared_result(self, answer: Any) -> Any:
-        """What the method has returned or raised, by the answer to that operation."""
+        """Returns or raises what the method did, given the operation's answer."""
         if type(answer) is bytes:
             return self._shared_known.data.loads(answer)
         if answer is True:
@@ -119,7 +119,7 @@ class Shared(Proxy):
     def _shared_ask(
         self, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, seconds: float | None = None
     ) -> Any:
-        pin = self._proxy_pin  # held to the end: another thread may turn the proxy while this call is on its way
+        pin = self._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
         former = pin.target
         try:
             return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
@@ -129,7 +129,7 @@ class Shared(Proxy):
             try:
                 registration.define(self._shared_known, former.namespace, mismatch)
             except ClassMismatch:
-                if not former.known:  # it was refused, and may not be when it is called again
+                if not former.known:  # the attachment was refused; a later call may succeed with a new one
                     self._shared_turn(former)
                 raise
         pin = self._shared_turn(former)
@@ -139,7 +139,7 @@ class Shared(Proxy):
             raise ClassMismatch(f"{mismatch}: another program has brought it since; start this one again") from None
 
     def _shared_turn(self, former: Target) -> Pin:
-        """Attaches to the object anew, unless another thread was faster, which may have used it already."""
+        """Attaches to the object anew, unless another thread has done so and may be using that attachment."""
         with _pointing:
             if self._proxy_target is former:
                 self._proxy_point_to(
@@ -148,7 +148,7 @@ class Shared(Proxy):
             return self._proxy_pin
 
     def _shared_error(self, name: str, details: bytes, module: str, line: int) -> Exception:
-        """What a method has raised in the group is raised here."""
+        """The exception that a method raised in the group, with a note of where."""
         error = self._shared_known.data.loads_error(name, details)
         if line:
             file = getattr(find_module(module), "__file__", None) or module
@@ -176,7 +176,7 @@ class Shared(Proxy):
 
 
 def _told(of_error: Any) -> Any:
-    """What `with` tells `__exit__`, as it can be sent: the name of the error's class, its text, and no traceback."""
+    """An argument of `__exit__` in a form that can be sent: the error's class name, its text, and no traceback."""
     if isinstance(of_error, tuple):
         return tuple([_told(one) for one in of_error])
     if isinstance(of_error, type):
@@ -201,7 +201,7 @@ def shared_class(cls: type, version: int) -> type:
         "_shared_known": known,
     }
     own = _on_self(cls)
-    if "name" in own:  # that of an object in the group is something else: there is none to be had here
+    if "name" in own:  # the user's attribute lives in the group; hide the proxy's own `name`
         held["name"] = property(lambda self: self.__getattr__("name"))
     for name in dir(cls):
         value = inspect.getattr_static(cls, name)
@@ -237,7 +237,7 @@ def _has_code(function: FunctionType) -> bool:
 
 
 def _on_self(cls: type) -> set[str]:
-    """Attributes that each object has for itself, though the class has something of that name: its default."""
+    """The names of instance attributes. A class attribute of such a name is only a default."""
     found = set(getattr(cls, "__dataclass_fields__", ()))
     for function in (value for base in cls.__mro__ for value in vars(base).values() if isinstance(value, FunctionType)):
         found |= {one.argval for one in dis.get_instructions(function) if one.opname == "STORE_ATTR"}

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects that many programs need, ready to be named: `visits = named("visits", Counter)`. Each is a class as a user
-would write it, and short enough to begin one's own with.
+"""Ready-made classes that many programs need: `visits = named("visits", Counter)`. Each is written as a user would
+write it, and is short enough to copy as a starting point.
 """
 
 # ruff: noqa: ARG002 - some arguments are for guards alone
@@ -42,12 +42,12 @@ class Counter:
 
     @reads
     def value(self) -> int:
-        """As it is now."""
+        """The current value."""
         return self._value
 
     @when(lambda self, value: self._value >= value)
     def reached(self, value: int) -> int:
-        """Waits until it is as much as that."""
+        """Waits until the value is at least `value`, and returns it."""
         return self._value
 
 
@@ -59,7 +59,7 @@ class Stack:
         self._items: list[Any] = []
 
     def push(self, item: Any) -> None:
-        """Lays it on top."""
+        """Puts the item on top."""
         self._items.append(item)
 
     @when(lambda self: self._items)
@@ -74,7 +74,7 @@ class Stack:
 
 @replicated
 class Log:
-    """Entries that stay in their order, for readers who each go on where they were."""
+    """An append-only list of numbered entries. Each reader keeps its own position."""
 
     def __init__(self, keep: int = 10_000) -> None:
         self._keep = keep
@@ -82,7 +82,7 @@ class Log:
         self._end = 0
 
     def append(self, entry: Any) -> int:
-        """Returns its number; the oldest one goes when there are more than `keep`."""
+        """Returns the entry's number. The oldest entry is dropped when there are more than `keep`."""
         self._entries.append(entry)
         if len(self._entries) > self._keep:
             self._entries.popleft()
@@ -91,7 +91,7 @@ class Log:
 
     @when(lambda self, start: self._end > start)
     def read(self, start: int = 0, most: int = 100) -> list[tuple[int, Any]]:
-        """The entries from that number on, each with its own; waits while there is none."""
+        """Up to `most` (number, entry) pairs from `start` on; waits while there is none."""
         first = self._end - len(self._entries)
         skipped = max(0, start - first)
         found = list(self._entries)[skipped : skipped + most]
@@ -100,19 +100,19 @@ class Log:
 
 @replicated
 class Members:
-    """Who is here. Whoever ends, however he does, is not."""
+    """The set of live processes that have joined. A process that ends, in whatever way, is removed."""
 
     def __init__(self) -> None:
         self._here: dict[str, Any] = {}
         self._version = 0
 
     def join(self, about: Any = None) -> None:
-        """The calling process is here; `about` is what others shall know of it."""
+        """Adds the calling process; `about` is what the others see of it."""
         self._here[caller()] = about
         self._version += 1
 
     def leave(self) -> None:
-        """It is not."""
+        """Removes the calling process."""
         self._gone(caller())
 
     @left
@@ -123,18 +123,18 @@ class Members:
 
     @reads
     def here(self) -> list[Any]:
-        """What those who are here have said of themselves, the first one first."""
+        """The `about` of each member, in the order of joining."""
         return list(self._here.values())
 
     @when(lambda self, version: self._version != version)
     def changed(self, version: int = 0) -> tuple[int, list[Any]]:
-        """Waits until there is another version than that; returns it, and who is here."""
+        """Waits until the membership has another version than `version`; returns the new one and the members."""
         return self._version, list(self._here.values())
 
 
 @replicated
 class Election:
-    """One leader at a time, until he resigns or ends."""
+    """One leader at a time, until it resigns or ends."""
 
     def __init__(self) -> None:
         self._who = ""
@@ -143,15 +143,15 @@ class Election:
 
     @when(lambda self: not self._who)
     def lead(self, name: Any = None) -> int:
-        """Waits until this process leads. Returns its fence, greater than those of all former leaders: whoever takes
-        orders refuses those with a smaller one than he has seen.
+        """Waits until this process leads. Returns its fence, which is greater than those of all former leaders: a
+        resource should refuse requests with a smaller fence than it has seen.
         """
         self._who, self._name = caller(), name
         self._fence += 1
         return self._fence
 
     def resign(self) -> None:
-        """Lets another one lead; nothing, if this process does not."""
+        """Gives up the leadership; does nothing if this process is not the leader."""
         self._gone(caller())
 
     @left
@@ -161,13 +161,13 @@ class Election:
 
     @reads
     def leader(self) -> tuple[Any, int] | None:
-        """His name and his fence."""
+        """The leader's name and fence; None if there is no leader."""
         return (self._name, self._fence) if self._who else None
 
 
 @replicated
 class Config:
-    """Values by name, each with a version: who changes one can say which he has seen, and who needs one can watch."""
+    """Values by name, each with a version, for compare-and-set and for watching changes."""
 
     def __init__(self) -> None:
         self._values: dict[str, tuple[Any, int]] = {}
@@ -178,10 +178,10 @@ class Config:
         """Returns the new version.
 
         Args:
-            name: of the value.
-            value: what it shall be.
-            version: the one that has been seen, 0 for none: with another one there nothing is changed.
-            ephemeral: it goes when this process ends.
+            name: the value's name.
+            value: the new value.
+            version: if given, the value is set only if it has this version; 0: only if it does not exist.
+            ephemeral: whether the value is removed when this process ends.
 
         Raises:
             ValueError: there is another version.
@@ -209,11 +209,11 @@ class Config:
 
     @reads
     def names(self, beginning: str = "") -> list[str]:
-        """All that begin like that, in order."""
+        """The names with that prefix, sorted."""
         return sorted(name for name in self._values if name.startswith(beginning))
 
     def remove(self, name: str) -> None:
-        """It is gone; nothing, if it was not there."""
+        """Removes the value, if there is one."""
         self._values.pop(name, None)
         self._owners.pop(name, None)
 
@@ -234,7 +234,7 @@ class JobManager:
         self._count = 0
 
     def put(self, job: Any) -> None:
-        """It is to be done."""
+        """Adds a job."""
         self._waiting.append(job)
 
     @when(lambda self: self._waiting)
@@ -246,7 +246,7 @@ class JobManager:
         return self._count, job
 
     def finish(self, number: int) -> bool:
-        """It is done. False: it took too long, and another worker has it."""
+        """Marks the job as done. False: it took too long, and was put back for another worker."""
         return self._running.pop(number, None) is not None
 
     @when(lambda self: not self._waiting and not self._running)
@@ -268,7 +268,7 @@ class JobManager:
 
 @replicated
 class RateLimiter:
-    """So many calls in so many seconds, of all processes together."""
+    """At most `calls` calls in any `seconds`, across all processes."""
 
     def __init__(self, calls: int, seconds: float = 1) -> None:
         self._calls, self._seconds = calls, seconds
@@ -293,17 +293,17 @@ class Bank:
         self._accounts: dict[str, int] = {}
 
     def deposit(self, account: str, amount: int) -> int:
-        """Returns what is there now."""
+        """Returns the new balance."""
         if amount < 0:
             raise ValueError(f"{amount} is no amount")
         self._accounts[account] = self._accounts.get(account, 0) + amount
         return self._accounts[account]
 
     def withdraw(self, account: str, amount: int) -> int:
-        """Returns what is left.
+        """Returns the new balance.
 
         Raises:
-            ValueError: that is more than there is.
+            ValueError: the amount is negative, or exceeds the balance.
 
         """
         there = self._accounts.get(account, 0)
@@ -319,7 +319,7 @@ class Bank:
 
     @reads
     def balance(self, account: str) -> int:
-        """What is there."""
+        """The account's balance."""
         return self._accounts.get(account, 0)
 
 
@@ -339,7 +339,7 @@ class BinaryTree:
         self._size = 0
 
     def add(self, key: Any) -> bool:
-        """False: it was there."""
+        """Adds the key. False: it was there already."""
         above, node = None, self._root
         while node is not None and node.key != key:
             above, node = node, node.less if key < node.key else node.more

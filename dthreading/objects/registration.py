@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a class comes into the group. The embedded local group and that of a test run take it from whoever uses it.
-Elsewhere that is an operator's right, and the error says what he has to type.
+"""Registers a class with the group. The embedded group and that of a test run accept it from any client. Elsewhere only
+an operator may add one, and the error shows the command.
 """
 
 from __future__ import annotations
@@ -23,17 +23,19 @@ if TYPE_CHECKING:
 __all__ = ["define"]
 
 AGAIN_S: Final = 0.005
-"""Between two looks whether the group has it."""
+"""The interval of polling until the group has the class."""
 
 ALIKE: Final = range(1, 100)
-"""Leaders of version 0.1.0 want to be told which replicas know what a class is: all that a test run may have."""
+"""Leaders of version 0.1.0 must be told which replicas support classes. These are all ids that a test run may have."""
 
 _defined: set[tuple[str, str, str]] = set()
-"""What this process has brought where, by name and digest. Once: else two programs with two texts would take turns."""
+"""What this process has registered, as (namespace, name, digest). Each is registered only once, or two programs with
+different versions would keep replacing each other's.
+"""
 
 
 def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
-    """Makes the group know the class as this process does, unless it has done so before.
+    """Registers this process's version of the class, unless it has done so before.
 
     Args:
         known: the class.
@@ -41,7 +43,7 @@ def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
         mismatch: what the group has answered.
 
     Raises:
-        ClassMismatch: it is not for this process to do that.
+        ClassMismatch: this process may not register it.
 
     """
     if getattr(mismatch, "outdated", False):

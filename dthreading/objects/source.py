@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a living class or function to the syntax tree of its text.
+"""Finds the syntax tree of a live class or function.
 
-`inspect.getsource` takes the first thing of that name in the file as it is now. But a file may have been edited since
-the program began, and a name may be defined twice. So the text is found by the lines that the code knows, and compiled
-again to see whether it is the same code.
+`inspect.getsource` takes the first definition of that name in the file as it is now. But the file may have been edited
+since the program began, and a name may be defined twice. So the source is found by the code's line numbers, and
+compiled again to check that it is the same code.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ _CHANGING: Final = frozenset({
 """Methods of Python's own containers that change them."""
 
 _WRITTEN: Final = ("<string", "<attrs")
-"""Begins the names of files that never were: of the methods that `dataclass` and the like have written."""
+"""Prefixes of the made-up file names of methods that `dataclass` and the like generate."""
 
 
 def functions_of(cls: type) -> Iterator[FunctionType]:
-    """The functions that stand in the text of a class, whatever they are wrapped in."""
+    """The functions defined in the body of a class, unwrapped."""
     for value in vars(cls).values():
         inner = getattr(value, "__func__", getattr(value, "fget", getattr(value, "func", value)))
         while hasattr(inner, "__wrapped__"):
@@ -58,7 +58,7 @@ def functions_of(cls: type) -> Iterator[FunctionType]:
 
 
 def closed_over(thing: Any) -> dict[str, Any]:
-    """Variables of the function in which it was defined."""
+    """The closure variables of a function, or of a class's methods."""
     found = {}
     for function in [thing] if isinstance(thing, FunctionType) else functions_of(thing):
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
@@ -71,10 +71,10 @@ def closed_over(thing: Any) -> dict[str, Any]:
 
 
 def text_of(thing: Any) -> tuple[Definition, str]:
-    """The statement that defines a class or function, and its file. It is the caller's own.
+    """The statement that defines a class or function, and its file. The caller may modify the tree.
 
     Raises:
-        Refusal: it is not known, or has changed.
+        Refusal: the source is unavailable, or has changed.
 
     """
     codes = [function.__code__ for function in ([thing] if isinstance(thing, FunctionType) else functions_of(thing))]
@@ -98,7 +98,7 @@ def text_of(thing: Any) -> tuple[Definition, str]:
 
 
 def binding_of(name: str, file: str) -> ast.stmt | None:
-    """The last statement at the top of that file which gives the name its meaning. It is the caller's own."""
+    """The last top-level statement of that file that binds the name. The caller may modify the tree."""
     found: ast.stmt | None = None
     for statement in _at_the_top(ast.parse("".join(_lines(file))).body):
         match statement:
@@ -131,8 +131,8 @@ def registered_with(name: str, file: str) -> list[ast.stmt]:
 
 
 def set_up_of(name: str, file: str) -> list[ast.stmt]:
-    """The statements at the top of that file that go on making what has this name: `name.add(1)`, `name.tax = 7`, and
-    functions under `@name.route`. They are the caller's own.
+    """The top-level statements of that file that modify what has this name: `name.add(1)`, `name.tax = 7`, and
+    functions under `@name.route`. The caller may modify the trees.
     """
     body = ast.parse("".join(_lines(file))).body
     return [statement for statement in body if _sets_up(statement, name)]
@@ -160,7 +160,7 @@ def _at_the_top(body: list[ast.stmt]) -> Iterator[ast.stmt]:
 
 
 def _alone(lines: tuple[str, ...], known: Any) -> Any:
-    """The same statement anew, for whoever is to change it."""
+    """A fresh copy of the statement, parsed from its own lines."""
     first = min([known.lineno, *[decorator.lineno for decorator in getattr(known, "decorator_list", ())]])
     block = ast.parse(
         "if 1:\n" + "".join(lines[first - 1 : known.end_lineno])
@@ -185,18 +185,18 @@ def _calls_for(node: ast.Assign, name: str) -> bool:
 
 
 def _is_compiled_by_python(thing: Any) -> bool:
-    """pytest, for one, compiles test modules itself, with other text in the place of `assert`."""
+    """Whether the standard loaders compiled it. pytest, for one, rewrites the asserts of test modules."""
     loader = getattr(sys.modules.get(thing.__module__), "__loader__", None)
     return loader is None or type(loader).__module__.startswith(("importlib", "_frozen_importlib", "zipimport"))
 
 
 def is_changed(name: str, file: str) -> bool:
-    """Whether something in that file changes the list, say, that has this name."""
+    """Whether any code in that file mutates the container with this name."""
     return name in _changed_in(_lines(file))
 
 
 def rebound_in(file: str) -> frozenset[str]:
-    """The names of a module that functions there give another meaning."""
+    """The names that the file declares `global`."""
     return _rebound_in(_lines(file))
 
 
@@ -239,7 +239,7 @@ def _spans(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, line: in
 
 
 def _place_of(cls: type) -> tuple[str, int]:
-    """Where a class without functions stands, an enum say."""
+    """The file of a class that has no functions, such as an enum."""
     return getattr(sys.modules.get(cls.__module__), "__file__", None) or f"<{cls.__module__}>", 0
 
 
@@ -261,6 +261,6 @@ def _outline(code: CodeType) -> Any:
 
 
 def _shape(code: CodeType) -> Any:
-    """What a code does and where it stands, without the files and flags that differ from one compilation to another."""
+    """A code object's contents and line, without the file name and flags, which differ between compilations."""
     constants = [_shape(one) if isinstance(one, CodeType) else repr(one) for one in code.co_consts]
     return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of a class without what says nothing when it runs: annotations, docstrings, type parameters, and the
-decorator that made it replicated. So a class means the same whether it is annotated or not, on whichever version of
-Python.
+"""Strips from a class what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a
+class is the same whether it is annotated or not, on every version of Python.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any, Final
 __all__ = ["SHARED", "annotated", "bare", "is_own"]
 
 SHARED: Final = frozenset({list, dict, set})
-"""What a module may have as a constant, though it could be changed."""
+"""The mutable types that a module may use for constants."""
 
 _IDLE_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
@@ -34,7 +33,7 @@ _FIELD_MARKS: Final = frozenset({"InitVar", "KW_ONLY"})
 
 
 def meaning(node: ast.AST, names: dict[str, Any]) -> Any:
-    """What a name means, or one of a module's as in `shop.Order`; None where that is not known."""
+    """The value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
     match node:
         case ast.Name(id=name):
             return names.get(name)
@@ -60,20 +59,20 @@ def annotated(statement: ast.AST, names: dict[str, Any]) -> Iterator[Any]:
 
 
 def bare(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
-    """The statement itself, bared.
+    """Strips the statement in place, and returns it.
 
     Args:
         statement: a class or function.
-        names: what its names mean. What it takes from modules of the user's own, as in `helpers.total()`, gets a name
-            of its own, and stands here as well, with a dollar before it where it comes from.
-        typed: a library reads the annotations of its attributes, so they stay, as texts.
+        names: the values of its names. Each attribute of a user's module, as in `helpers.total()`, is replaced by a new
+            name, which is added here; "$" plus that name gives its module and original name.
+        typed: whether a library reads the annotations of its attributes, which then stay as strings.
 
     """
     return _Stripper(names, typed).visit(statement)
 
 
 def _made_in(statement: ast.AST) -> frozenset[str]:
-    """The names of arguments and variables: what they mean is not known here."""
+    """The names of arguments and local variables, whose values are unknown here."""
     nodes = list(ast.walk(statement))
     made = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
     return frozenset(made | {node.arg for node in nodes if isinstance(node, ast.arg)})
@@ -107,14 +106,14 @@ class _Stripper(ast.NodeTransformer):
         return node
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
-        """Where it means a constant list, say, a copy of that is used: the group keeps none that all objects share."""
+        """Copies a constant list, dict or set at each use: the group keeps no state that objects share."""
         is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper()
         if not is_constant or node.id in self._made or not isinstance(node.ctx, ast.Load):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
     def visit_Call(self, node: ast.Call) -> ast.expr:
-        """`cast` says nothing but a type."""
+        """Drops `cast`, which has no effect at run time."""
         if self._meaning(node.func) is typing.cast and len(node.args) == 2 and not node.keywords:
             value: ast.expr = self.visit(node.args[1])
             return value
@@ -137,7 +136,7 @@ class _Stripper(ast.NodeTransformer):
     visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name in ast
 
     def visit_Lambda(self, node: Any) -> Any:
-        """Whatever is an argument or a variable there hides what has its name outside."""
+        """Arguments and local variables shadow the globals of the same name."""
         outside, self._made = self._made, self._made | _made_in(node)
         self.generic_visit(node)
         self._made = outside
@@ -182,7 +181,7 @@ class _Stripper(ast.NodeTransformer):
         return meaning(node, self._names)
 
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.stmt:
-        """What is annotated stays, since a dataclass makes fields of it; only not as what."""
+        """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
         mark = ast.unparse(node.annotation).partition("[")[0].rpartition(".")[2]
         if mark == "ClassVar" and not self._typed:
             made: ast.stmt = ast.Pass() if node.value is None else ast.Assign([node.target], node.value)
@@ -198,7 +197,7 @@ class _Stripper(ast.NodeTransformer):
 
 
 def _forget_types(node: Any) -> None:
-    """`class Store[T]`, as versions from 3.12 on have it."""
+    """Drops type parameters, as in `class Store[T]` from 3.12 on."""
     if hasattr(node, "type_params"):
         node.type_params = []
 
@@ -210,7 +209,7 @@ def _first_name(node: ast.expr) -> set[str]:
 
 
 def _plain_base(base: ast.expr) -> ast.expr:
-    """Without what stands in brackets, for type checkers: `Store` for `Store[int]`."""
+    """Drops type arguments: `Store` for `Store[int]`."""
     return base.value if isinstance(base, ast.Subscript) else base
 
 

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What stands in the place of a class's methods in a calling process: functions with the same signature, which hand on
-one value for each parameter. Python itself checks the arguments then, and says what is wrong as it always does.
+"""Stubs for a class's methods in a calling process: functions with the same signature that pass on one value for each
+parameter. So Python itself checks the arguments, and raises its usual errors.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ def stub(function: Callable[..., Any], attribute: str, details: Any) -> Callable
     """A function that returns `self.<attribute>(details, [each argument])`.
 
     Args:
-        function: whose signature it has, `self` included.
-        attribute: of whatever it is called on.
-        details: handed on.
+        function: the method whose signature the stub gets.
+        attribute: the method of `self` that the stub calls.
+        details: the first argument of that call.
 
     """
     others = parameters_of(function)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replicated class may not be or do, though it is fine Python: the group would not keep what it changes, callers
-could not use it, or they would wait for something that never comes. What no text shows, its host finds out.
+"""Refuses valid Python that a replicated class cannot use: state that the group would not keep, methods that callers
+could not call, and waits that would never end. What the source does not show, the host detects at run time.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ __all__ = ["MUTABLE", "check_attributes", "check_methods", "check_stores"]
 MUTABLE: Final = (list, dict, set, bytearray, deque)
 
 _MANAGING: Final = contextmanager(lambda: iter(())).__code__
-"""What `@contextmanager` makes of any function."""
+"""The code of the wrapper that `@contextmanager` makes."""
 
 _WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
-"""What runs while classes are made, alike in each host."""
+"""Hooks that run while classes are defined, and so do the same in every host."""
 
 
 def check_methods(cls: type) -> None:
@@ -78,7 +78,7 @@ def _flaw(method: FunctionType, cls: type) -> str:
 
 
 def _kept_around(function: Any, cls: type) -> str:
-    """A variable in which a user's decorator counts or remembers from call to call."""
+    """The name of a closure variable in which a user's decorator keeps state between calls; else ""."""
     while isinstance(function, FunctionType):
         code, home = function.__code__, sys.modules.get(function.__globals__.get("__name__", ""))
         if is_own(home, {"__name__": cls.__module__}):
@@ -91,7 +91,7 @@ def _kept_around(function: Any, cls: type) -> str:
 
 
 def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
-    """Raises Refusal where something is put on a class or module.
+    """Raises Refusal if the code assigns to a global, or to an attribute of a class or module.
 
     Args:
         statement: a class or function.
@@ -120,7 +120,7 @@ def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
 
 
 def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
-    """What all objects of a class would share, and the group would not keep."""
+    """Raises Refusal for class attributes that all instances would share and the group could not keep."""
     for inner in statement.body:
         targets = inner.targets if isinstance(inner, ast.Assign) else [getattr(inner, "target", None)]
         for name in [target.id for target in targets if isinstance(target, ast.Name)]:
@@ -134,6 +134,6 @@ def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
 
 
 def _is_each_ones(name: str, statement: ast.ClassDef) -> bool:
-    """Whether its objects are given one of their own."""
+    """Whether the class assigns an instance attribute of that name."""
     stored = [one for one in ast.walk(statement) if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)]
     return any(one.attr == name for one in stored)

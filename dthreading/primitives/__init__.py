@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The classes of `threading` and `queue`: proxies, their names, and private objects while they are local.
 
-`locks`, `signals` and `simple_queue` have the classes; `proxy` is what all of them are. `naming` says which object one
-stands for, `lifetimes` how long it is kept, `forking` what a forked child finds of it. `holds` and `permits_and_tasks`
-know what a thread has, `ownable` and `with_statement` what that means to `with`.
+`locks`, `signals` and `simple_queue` define the classes, and `proxy` their common base. `naming` decides which object a
+proxy stands for, `lifetimes` how long that object lives, and `forking` what a forked child inherits. `holds` and
+`permits_and_tasks` record what each thread has acquired; `ownable` and `with_statement` release it safely.
 """

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An object that was given no name: the one that is read from the call that makes it, or what is said of a private one.
+"""Objects without `name=`: the name that is read from the call that makes one, or the warning that it is private.
 
-Loaded for the first of them: many programs name all that they share.
+Imported on first need, since many programs name all that they share.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
 
 
 def is_never_named(frame: FrameType) -> bool:
-    """Whether the text alone says so of that call, in whatever module it runs."""
+    """Whether the bytecode alone shows that this call makes a private object, whatever module it runs in."""
     code, call = frame.f_code, frame.f_lasti
     return bool(code.co_flags & _CO_OPTIMIZED) or store_after(code, call) is None or inside_loop(code, call)
 
 
 def another_class_called(frame: FrameType, instance: object) -> bool:
-    """Whether the call was of a class that `instance` is none of: `locks = list(map(Semaphore, sizes))` makes many."""
+    """Whether the frame called another class than that of `instance`, as `locks = list(map(Semaphore, sizes))` does."""
     code = frame.f_code
     if code.co_flags & _CO_OPTIMIZED:
         return False
@@ -86,7 +86,7 @@ def _class_scope(frame: FrameType) -> str | None:
     return f"{qualified}."
 
 
-# --- what is said ---------------------------------------------------------------------------------------------------
+# --- warnings
 
 
 def _complaint(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Complaint:
@@ -120,11 +120,11 @@ def _example_name(frame: FrameType, kind: str) -> str:
 
 
 def complain(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> Complaint | None:
-    """Says that the `kind` which is made in `frame` is private, if the user wants to hear it. `of_table` gives what
-    to write where it is made for a module's table, which every line that uses the table has to name alike.
+    """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `of_table` returns the advice
+    for an object in a module's table, which every line that uses the table has to name alike.
 
     Returns:
-        What is still to be said when the object is used: a call that consumes it may name it.
+        The warning, if it is deferred to the first use: an enclosing call may still name the object.
 
     """
     mode = os.environ.get(NAMING_VARIABLE) or ("warn" if config.is_configured() else "auto")

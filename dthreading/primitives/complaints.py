@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is said of an object that no other process shares by name: nothing, a warning or an error, as the user wants.
+"""Reports an object that no other process shares by name: not at all, by a warning or by an error, as configured.
 
 Warning filters name this module, so it cannot be renamed.
 """
@@ -19,7 +19,7 @@ class PrivateNameWarning(UserWarning):
 
 
 class Complaint(NamedTuple):
-    """That an object is private, and where it was made."""
+    """The warning that an object is private, with the place where it was made."""
 
     message: str
     filename: str
@@ -29,7 +29,7 @@ class Complaint(NamedTuple):
     call: tuple[int, int]
 
     def utter(self) -> None:
-        """Warns or, in strict mode, raises. The interpreter's own register of warnings says it once per call site."""
+        """Warns or, in strict mode, raises. The warnings registry shows it once per call site."""
         if os.environ.get(NAMING_VARIABLE) == "strict":
             raise AmbiguousName(f"{self.filename}:{self.line}: {self.message}")
         warnings.warn_explicit(
@@ -39,4 +39,4 @@ class Complaint(NamedTuple):
 
 
 told: Final[set[tuple[int, int]]] = set()
-"""The calls whose objects were complained of, by the id of their code: once is enough."""
+"""The call sites that were already warned about, as (id of the code, offset)."""

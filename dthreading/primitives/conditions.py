@@ -155,7 +155,7 @@ class Condition(Proxy):
             if hold is not None:
                 holds.forget(hold)
             answer = self._ask("wait", arguments, WAIT_CONDITION, seconds, (lock,), reacquired)
-            if answer.value is False:  # in all that time nobody could be asked, so the lock was never freed
+            if answer.value is False:  # the group was unreachable the whole time, so the lock was never freed
                 if hold is not None:
                     holds.note(thread, hold)
                 return False
@@ -165,14 +165,14 @@ class Condition(Proxy):
             if answer is not None and answer.value is not False:
                 reacquired(answer)
             elif hold is not None and holds.of(thread) is None:
-                holds.note(thread, hold)  # it never began to wait; or the hold is lost, which is not to be forgotten
+                holds.note(thread, hold)  # the wait never began; or the hold is lost, which must stay on record
             raise
 
     def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
-        """Wait until `predicate()` is true, or the time has run out, and return what it said last.
+        """Wait until `predicate()` is true or the time has run out, and return its last value.
 
-        As in the standard library the time counts from the first wait, and there is one, however little time is given:
-        whoever polls with no timeout at all lets others have the lock in between.
+        As in the standard library, the time counts from the first wait, and there is always one wait: a caller that
+        polls with a timeout of zero still lets others have the lock in between.
         """
         end = None
         remaining = timeout
@@ -222,7 +222,7 @@ class Condition(Proxy):
             if hold is None and self._lock._proxy_holds.inherited:
                 raise RuntimeError(complaint)  # our parent held it when it forked us
             if hold is None:
-                self._lock.locked()  # a process that keeps it has to say whether anybody holds it
+                self._lock.locked()  # recalls a kept lock, so that the group knows whether it is held
         if hold is not None:
             self._lock._check_valid(hold)
         return thread, hold

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""On the embedded group unnamed objects end with the last process of their program. Where that loses queued items, that
-process says so.
+"""Warns when queued items are lost because the last process of a program ends: on the embedded group, unnamed objects
+end with it.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ __all__ = ["leaves_items"]
 
 
 ANSWER_S: Final = 1.0
-"""The most that the end of the process waits for each step of an answer."""
+"""How long an exiting process waits for each step of the group's answer."""
 
 _has_queues = False
 """Whether an unnamed queue was made that others may share."""
 
 
 def leaves_items() -> None:
-    """Here is an unnamed queue that others may share."""
+    """Notes that an unnamed queue was made that others may share."""
     global _has_queues  # noqa: PLW0603 - a fact of the process
     _has_queues = True
 

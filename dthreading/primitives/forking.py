@@ -1,19 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects across a fork: the parent makes what the child will find, and the child may make it anew.
+"""Private objects across a fork: the parent creates them in the group, and the child may create them again.
 
-A private object lives while some session uses it. Whatever the parent has never used would be made by the child, and
-end with it: `Process(target=work, args=(results,))`, join, and `results` is empty. So before a fork the parent uses all
-private objects that it has. And a daemon's parent ends at once, before the child has used anything: what ended with the
-parent is made anew by the child, which is the only one that still has it.
+A private object lives while some session uses it. One that the parent has never used would be created by the child and
+end with it: after `Process(target=work, args=(results,))` and `join`, `results` would be empty. So before a fork the
+parent attaches to all its private objects. A daemon's parent, on the other hand, ends before the child has used
+anything; so the child may create anew what ended with the parent.
 
-Locks are spared that: what is in a lock ends with the sessions that hold it or wait for it, so a free one may be made
-anew by whoever comes first. So a process that has nothing else to share needs no group for a fork, nor a thread.
+Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
+first user. A process that has only free locks needs neither a group nor a thread to fork.
 
-What is local (`local`) is shared before the fork. What cannot be, since the group is away or an item cannot be sent,
-stays the parent's, and the child has one of its own.
+Local objects (see `local`) are shared before the fork. If that fails, because the group is unreachable or an item
+cannot be sent, the object stays with the parent and the child gets its own.
 
-Nor may the parent let go of them at once: `Process(target=work, args=(Queue(),)).start()` leaves it no proxy, and the
-child may not have been given the processor yet. So they *travel*, as those do that were pickled.
+The parent must not detach at once either: `Process(target=work, args=(Queue(),)).start()` leaves it no proxy, and the
+child may not have run yet. So the objects are marked as `travelling`, like pickled ones.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -58,7 +58,7 @@ def _before_fork() -> None:
     try:
         # One call attaches to all. A fork must not wait a whole lease for a group that is away, so it is a timed one.
         session = first._ask(*first._proxy_probe, WAIT_EVENT, local.soon_s(), targets).session
-    except Exception:  # noqa: BLE001 - whoever uses them will hear of it
+    except Exception:  # noqa: BLE001 - the error comes again when they are used
         session = 0
     for target in targets:
         target.known = session != 0
@@ -70,8 +70,8 @@ def _before_fork() -> None:
 
 
 def _starts_a_command() -> bool:
-    """Whether this is uvloop, which runs the hooks of a fork for each subprocess. It has no frames: where a fork has a
-    call, there stands an await, or what runs the loop.
+    """Whether uvloop is starting a subprocess, for which it runs the fork hooks. It has no Python frames, so the
+    calling frame is at an await or in the loop's runner, not at a call of `fork`.
     """
     frame = sys._getframe(1).f_back
     if "uvloop" not in sys.modules or frame is None:
@@ -82,11 +82,11 @@ def _starts_a_command() -> bool:
 
 
 def _bring_classes(unused: list[Proxy]) -> None:
-    """The group may not know yet of which classes these are."""
+    """Creates unused objects of users' classes one by one, since the group may not have their classes yet."""
     try:
         for proxy in filter(_is_settled, unused):
             proxy._proxy_exist(WAIT_EVENT, local.soon_s())
-    except Exception as error:  # noqa: BLE001 - whoever uses them will hear of it
+    except Exception as error:  # noqa: BLE001 - the error comes again when they are used
         logger.debug("before a fork: %s", error)
 
 
@@ -95,7 +95,7 @@ _kept: Final[dict[int, Exception]] = {}
 
 
 def _share_all() -> None:
-    """What is local moves to the group, or is left for whoever comes to it first."""
+    """Moves each local object to the group, or leaves it to its first user."""
     seed = f"{os.urandom(16).hex()}-"
     _kept.clear()
     nowhere = _nowhere() if local.homes else None
@@ -109,7 +109,7 @@ def _share_all() -> None:
                 is_left = not isinstance(private, local.Local) or private._local_left(reference, seed)
             if private is not None and not is_left:
                 local.share(private)
-        except Exception as error:  # noqa: BLE001 - whoever uses them will hear of it
+        except Exception as error:  # noqa: BLE001 - the error comes again when they are used
             _kept[id(private)] = error
     if _kept:
         logger.warning(
@@ -119,11 +119,13 @@ def _share_all() -> None:
 
 
 def _nowhere() -> Exception | None:
-    """Why no group will ever have them: this user has no place for one. Locks that are left to it would be lost."""
+    """The error, if this user cannot have a group at all. Then no lock may be left to its first user: it would be
+    unusable.
+    """
     try:
         if not runtime.has_group() and config.current().embedded:
             embedded.check_place()
-    except Exception as error:  # noqa: BLE001 - settings that make no sense lead nowhere, too
+    except Exception as error:  # noqa: BLE001 - invalid settings give no group either
         return error
     return None
 
@@ -152,13 +154,13 @@ def _is_settled(proxy: Proxy) -> bool:
     try:
         if not proxy._proxy_settled:
             proxy._proxy_settle()
-    except Exception:  # noqa: BLE001 - strict naming: the user of the object will hear it again
+    except Exception:  # noqa: BLE001 - strict naming: the error comes again when the object is used
         proxy._proxy_named = named
         return False
     return True
 
 
 def install() -> None:
-    """From here on, in this process and its children."""
+    """Registers the fork hooks, for this process and its children."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)

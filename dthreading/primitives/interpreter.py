@@ -5,7 +5,8 @@ Python runs a signal handler when a function begins, when a loop turns, and afte
 not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor between the grant and the assignment in
 `for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`.
 
-Of `_thread.RLock` they use what `threading` itself does: `_is_owned`, `_release_save` and `_at_fork_reinit`.
+Private objects also use the methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and
+`_at_fork_reinit`.
 """
 
 import operator
@@ -18,20 +19,20 @@ __all__ = ["NOBODY", "Decisions", "Exit", "Holder", "WayOut", "holder_of", "in_o
 
 
 def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:
-    """Calls these functions of C, and appends to `results` what each returns: no interrupt comes between them."""
+    """Calls these C functions and appends their results to `results`. No interrupt can come between the calls."""
     results.extend(map(operator.call, steps))
 
 
 class Decisions(dict[str, Any]):
-    """`decide(question, answer)` returns the answer of whichever thread came first: one step, also without the GIL."""
+    """`decide(question, answer)` returns the answer of the thread that came first. Atomic, also without the GIL."""
 
     __slots__ = ()
     decide = dict[str, Any].setdefault
 
 
 class WayOut(property):
-    """A method that is whatever `fget` finds in the object: with no Python before it, if that is C. Of the class it is
-    a function, as `ExitStack` wants it.
+    """A method that forwards to the callable that `fget` returns, with no Python frame in between. Looked up on the
+    class it is callable too, as `ExitStack` requires.
     """
 
     def __call__(self, owner: Any, *arguments: Any) -> Any:
@@ -40,8 +41,8 @@ class WayOut(property):
 
 
 class Exit:
-    """A callable whose `__call__` is its own, and can be replaced. A `with` keeps its `__exit__` from its beginning, so
-    that is one of these, which can be pointed elsewhere meanwhile.
+    """A callable whose target can be replaced. `with` looks up `__exit__` on entry, so this is how the exit of a
+    running `with` is redirected.
     """
 
     __slots__ = ("__call__",)
@@ -49,9 +50,10 @@ class Exit:
 
 
 def wait_for_exits() -> None:
-    """Returns once no thread is between reading an `Exit.__call__` and the end of that call, if that is one of C.
+    """Returns once no thread is between reading an `Exit.__call__` and the end of that call, if it is a C function.
 
-    The GIL sees to that. Without it, a look at all frames stops every thread, and none stops in the middle of C code.
+    The GIL guarantees that. Without it, `sys._current_frames` stops every thread, and none stops in the middle of C
+    code.
     """
     if not getattr(sys, "_is_gil_enabled", lambda: True)():
         sys._current_frames()  # noqa: SLF001
@@ -68,6 +70,6 @@ NOBODY: Final = Holder(0, 0)
 
 
 def holder_of(lock: Any) -> Holder:
-    """Of a `_thread.RLock`, which tells it to other threads in its text alone."""
+    """The holder of a `_thread.RLock`, which other threads can read only from its repr."""
     found = re.search(r"owner=([1-9]\d*) count=([1-9]\d*)", repr(lock))
     return NOBODY if found is None else Holder(int(found[1]), int(found[2]))

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A shared lock or semaphore while its process keeps it: threads take turns here, and the group hears nothing.
+"""A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
 
-All there is of it is a list, the line. Its first entry holds the lock; of a semaphore, as many as that has permits hold
-one each. Each change of the line is one step in C, so it needs no lock of its own, and one rule makes the end safe: a
-thread changes the line, and *then* looks whether it is closed; whoever closes says so, and *then* copies the line. The
-first copy counts. Who holds there has the group's hold from then on, on record as any other; who waits there goes on to
-wait in the group.
+The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n entries
+hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a thread
+changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first copy
+decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
 
-Whatever is unusual closes it: an interrupt, a wait in vain, a look at the fence. So there is one way to do those.
+Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
 """
 
 from __future__ import annotations
@@ -35,36 +34,37 @@ if TYPE_CHECKING:
 __all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
 
 Turn: TypeAlias = tuple[int, _thread.LockType, int]
-"""An entry of the line: the thread, what it sleeps on, and how many levels of an RLock it has outside of this one."""
+"""An entry of the line: the thread, the lock that it sleeps on, and how many outer levels of an RLock it holds."""
 
 ANYBODY: Final = 0
-"""For a thread: a Lock has no owner."""
+"""In place of a thread's number, since a Lock has no owner."""
 
 GAP_S: Final = 0.1
-"""Uses are in a row if they are no further apart, on average."""
+"""Uses count as consecutive if they are no further apart than this, on average."""
 
 USES_MAX: Final = 64 * USES
-"""A lock that could not be kept, or not until it was idle, needs twice as many uses the next time, up to this."""
+"""If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
 
 OPENING_S: Final = 0.05
-"""So long the group's leave is waited for by whoever would not wait for the lock, and by all at a semaphore: one
-permit that is held for long prevents the keeping, and is no reason to leave the others unused."""
+"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
+that is held for long delays that permission, and must not leave the other permits unused.
+"""
 
 HOLDERS_MAX: Final = 200
-"""With more permits held at one time a semaphore goes back: each acquire and release looks through its holders."""
+"""A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
 
 _OPENING: Final[Turn] = (ANYBODY, _thread.allocate_lock(), 0)
-"""First in line until the group has answered. Threads that wait there get the lock before, and new ones wait here."""
+"""Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
 
 _getpid: Final = os.getpid
 _get_ident: Final = _thread.get_ident
 
 
 class Kept(KeepProtocol):
-    """One for all proxies of the object, which find it in their record."""
+    """The line of one kept object. All its proxies find it in their common record."""
 
     _opening_s: ClassVar[float]
-    """The longest that a thread waits for the group's leave."""
+    """The longest that a thread waits for the group's permission to keep."""
 
     def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
         super().__init__(client, session, pin.target)
@@ -72,60 +72,60 @@ class Kept(KeepProtocol):
         """How many may hold it at one time."""
         self._record = record
         self._pin: Pin | None = pin
-        """The attachment stays, though its proxy may go."""
+        """Keeps the attachment alive even if its proxy is collected."""
         self._line = [_OPENING]
         self._verdict: dict[str, tuple[list[Turn], int, Iterator[Any]]] = {}
-        """A dictionary, since `setdefault` decides between threads in one step."""
+        """The outcome of closing. A dictionary, since `setdefault` lets exactly one thread decide it."""
 
     @classmethod
     def consider(cls, record: KeepableRecord, pin: Pin) -> None:
-        """The group has granted it once more. After as many uses as it needs, in a row, it shall be kept."""
+        """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
         if not record.count_use():
             return
         record.count_anew()
-        client: object = runtime.client()  # that of `dthreading.testing.local` keeps nothing
+        client: object = runtime.client()  # the client of `dthreading.testing.local` keeps nothing
         if not isinstance(client, runtime.Client) or pin.target.lifetime == Lifetime.PRIVATE:
             return
-        since, record.counted_since = record.counted_since, client._clock()  # noqa: SLF001 - that of the lease
+        since, record.counted_since = record.counted_since, client._clock()  # noqa: SLF001 - the lease's clock
         if record.counted_since - since <= record.uses_needed * GAP_S and (session := client.keeps_in()) is not None:
             client.add_duty(cls(client, session, record, pin).look)
 
     # --- what locks and semaphores differ in
 
     def _verdict_on(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
-        """The turns that hold it in this line, what the group is told of them, and what comes on record."""
+        """The turns of this line that hold the object, the argument for `give_back`, and the holds to record."""
         raise NotImplementedError
 
     def _forget(self) -> None:
-        """The calling thread's hold is on record, and was lost before its acquire could return."""
+        """Removes the calling thread's hold from the record: it was lost before its acquire could return."""
         raise NotImplementedError
 
     # --- threads that use it
 
     def pin_for(self, target: Target) -> Pin | None:
-        """The keeper's attachment, while it is open, for a target that has none."""
+        """The keeper's attachment, if the line is open and `target` is not attached itself."""
         return None if self.is_closed or target in self._session.handles else self._pin
 
     def _holders(self) -> list[Turn]:
-        """If it is still open afterwards."""
+        """The turns that hold the object. Valid only if the line is found open after this call."""
         front = self._line[: self._places]
         return [] if front and front[0] is _OPENING else front
 
     def holder(self, thread: int) -> Turn | None:
-        """The innermost turn of that thread, if it holds the lock here; or that of one of its permits."""
+        """The turn by which that thread holds the lock or a permit; of an RLock, the innermost one."""
         for turn in self._holders():
             if not thread or thread == turn[0]:
                 return None if self.is_closed else turn
         return None
 
     def is_open(self) -> bool:
-        """Whether what was just seen here is true."""
+        """Whether the line is still open and the lease runs, so that what was just read from the line is valid."""
         if self.clock() >= self._trusted_until or _getpid() != self._pid:
             self._renew()
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: it is closed and this turn is first; the caller asks the group, then calls `step_out`."""
+        """As `acquire`. None: the line has closed; the caller asks the group, and then calls `step_out`."""
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self._is_full():
             return False
@@ -147,23 +147,23 @@ class Kept(KeepProtocol):
                 return True
             self._forget()
         elif turn not in list(line):
-            return True  # it had the Lock, and another thread has released that already
+            return True  # it held the Lock, and another thread has already released it
         self._wait(turn, IDLE_S)
         return None
 
     def is_valid(self) -> bool:
-        """Whether what it has handed over is still held."""
+        """Whether the holds that were handed over to the group are still valid."""
         return self._client.holds_are_valid(self._session.id)
 
     def _is_full(self) -> bool:
         return len(self._holders()) == self._places and not self.is_closed
 
     def _wait(self, turn: Turn, seconds: float) -> bool:
-        """Until it holds; in a line that was closed, until it is first. False: its time is up, or it is closed now."""
+        """Sleeps until the turn holds or, in a closed line, is first. False: it timed out, or the line has closed."""
         line, wake, was_closed = self._line, turn[1], self.is_closed
         until = self.clock() + seconds
         wake.acquire(False)
-        # Without the GIL a search in the line itself could miss what moves up meanwhile.
+        # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
         while turn not in (line[:1] if was_closed else self._holders()) and turn in list(line):
             left = until - self.clock()
             if left <= 0 or self.is_closed is not was_closed:
@@ -172,7 +172,9 @@ class Kept(KeepProtocol):
         return True
 
     def leave(self, turn: Turn) -> bool:
-        """As `release`, of what `holder` has given. False: that is for the record of holds, and the group."""
+        """As `release`, for a turn from `holder`. False: the hold has passed to the group and must be
+        released there.
+        """
         if self.clock() >= self._trusted_until:
             self._renew()
         has_left = self.step_out(turn)
@@ -181,7 +183,7 @@ class Kept(KeepProtocol):
         return not self.hands_over(turn) and has_left
 
     def step_out(self, turn: Turn) -> bool:
-        """Takes it out of the line, and wakes the next. False: somebody else has."""
+        """Removes the turn from the line and wakes the next. False: another thread has removed it."""
         line = self._line
         try:
             line.remove(turn)
@@ -192,10 +194,10 @@ class Kept(KeepProtocol):
         return True
 
     def _wake_front(self) -> None:
-        """All of them: who leaves does not know how many others have just done so."""
+        """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
         for _, wake, _ in self._line[: self._places]:
-            if wake.locked():  # else he does not sleep, and looks before he does
-                try:  # noqa: SIM105 - `suppress` would be a tenth of a turn
+            if wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
+                try:  # noqa: SIM105 - `suppress` would add a tenth to the cost of a turn
                     wake.release()
                 except RuntimeError:
                     pass
@@ -203,7 +205,7 @@ class Kept(KeepProtocol):
     # --- the end
 
     def hands_over(self, turn: Turn) -> bool:
-        """Closes it. Whether that turn has become a hold of the group."""
+        """Closes the line, and returns whether that turn has become a hold in the group."""
         self.close()
         return turn in self._verdict["holder"][0]
 
@@ -211,7 +213,7 @@ class Kept(KeepProtocol):
         self.is_closed = True
         turns, held, unrecorded = self._verdict.setdefault("holder", self._verdict_on(list(self._line)))
         self._give_back(held)
-        self._record.note_once(unrecorded)  # only now, or what a holder says of his hold could overtake that
+        self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
         for turn in turns:
             with contextlib.suppress(ValueError):
                 self._line.remove(turn)
@@ -219,7 +221,7 @@ class Kept(KeepProtocol):
                 turn[1].release()
         self._wake_front()
 
-    # --- the service thread, which alone puts one on record
+    # --- the service thread, which alone sets `record.local`
 
     def _begin(self) -> bool:
         if self._record.local is None:
@@ -258,7 +260,7 @@ class KeptLock(Kept):
 
 
 class KeptSemaphore(Kept):
-    """A thread gives back here only what it has taken here. Any other release is the group's to judge."""
+    """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
 
     _record: Taken
     _opening_s = OPENING_S
@@ -272,12 +274,12 @@ class KeptSemaphore(Kept):
         self._record.forget(self._session.id)
 
     def is_crowded(self) -> bool:
-        """Whether too many permits are held for it to stay."""
+        """Whether too many permits are held to go on keeping it."""
         return self._places > HOLDERS_MAX < len(self._line)
 
 
 class Keepable(Entered):
-    """The proxy of a lock or semaphore: its ways into the line and out of it."""
+    """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
 
     __slots__ = ()
 
@@ -288,12 +290,12 @@ class Keepable(Entered):
         raise NotImplementedError
 
     def _undo_turn(self, local: Kept, turn: Turn) -> None:
-        """Its acquire was interrupted, and it was handed over: gives back what is left of that."""
+        """Releases a turn that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
     def _join(self, local: Kept) -> bool:
-        """False: it is of another kind or value, which the group refuses. If it is not attached, it shares the keeper's
-        attachment: after a `delete` its own would mean a new object, and give that what was held of the old one.
+        """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy
+        adopts the keeper's attachment, since after a `delete` its own would release old holds into a new object.
         """
         target = self._proxy_target
         if target.kind != local.target.kind or target.arguments != local.target.arguments:
@@ -303,7 +305,7 @@ class Keepable(Entered):
         return True
 
     def _acquire_local(self, local: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
-        """`outer`: how many levels this thread has there already."""
+        """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
         if self._proxy_target is not local.target and not self._join(local):
             return self._ask_to_acquire(blocking, timeout)
         turn = (thread, _thread.allocate_lock(), outer)
@@ -326,7 +328,7 @@ class Keepable(Entered):
             raise
 
     def _release_local(self, local: Kept, thread: int) -> bool:
-        """False: that thread holds nothing there."""
+        """Releases through the line. False: the thread holds nothing there."""
         turn = local.holder(thread)
         if turn is None or (self._proxy_target is not local.target and not self._join(local)):
             return False

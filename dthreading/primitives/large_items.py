@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Items that are too large for one call: their parts go ahead, one by one, and a voucher is put in their place.
 
-Whoever gets a voucher fetches the parts, and then says that the item has arrived. Until then it goes back to the head
-of its queue if he is interrupted or his session ends, as any other item does.
+The getter of a voucher fetches the parts, and then confirms that the item has arrived. If it is interrupted or its
+session ends before that, the voucher goes back to the head of its queue, like any other item.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -28,7 +28,7 @@ __all__ = ["get", "give_up", "has_arrived", "receive", "send", "split", "too_lar
 
 
 def split(body: bytes) -> tuple[bytes, Iterator[tuple[bytes, int, bytes]]]:
-    """What is to be put for an item of these bytes, and the arguments of each `add_part` before it."""
+    """The bytes to put for this item, and the arguments of the `add_part` calls that must come first."""
     if len(body) <= ITEM_BYTES_MAX:
         return body, iter(())
     voucher, starts = voucher_of(os.urandom(RANDOM_BYTES)), range(0, len(body), PART_BYTES)
@@ -36,7 +36,7 @@ def split(body: bytes) -> tuple[bytes, Iterator[tuple[bytes, int, bytes]]]:
 
 
 def too_large(body: bytes) -> LimitExceeded:
-    """For a group that knows no `add_part`."""
+    """The error for a group that is too old to know `add_part`."""
     return LimitExceeded(
         f"an item of {len(body)} bytes; at most {ITEM_BYTES_MAX} (ITEM_BYTES_MAX) can be queued until all replicas are"
         " of version 0.2.0 or later"
@@ -44,7 +44,7 @@ def too_large(body: bytes) -> LimitExceeded:
 
 
 def send(queue: Proxy, body: bytes) -> bytes:
-    """What is to be put for an item of these bytes: they themselves, or the voucher of their parts, which are sent."""
+    """Returns the bytes to put: the item itself or, after sending its parts, their voucher."""
     item, parts = split(body)
     try:
         for part in parts:
@@ -58,7 +58,7 @@ def send(queue: Proxy, body: bytes) -> bytes:
 
 
 def give_up(queue: Proxy, item: bytes) -> None:
-    """The put or get of that item has failed. Parts that were not put are dropped; a voucher that was got goes back."""
+    """Cleans up after a failed put or get: drops parts that were not put, or returns the voucher to its queue."""
     if is_voucher(item):
         with suppress(DThreadingError):  # then the end of the session does it
             queue._ask("give_up", (item,), CALL)
@@ -79,7 +79,7 @@ def get(queue: Proxy, thread: int, seconds: float | None, *, waits: bool) -> Ans
 
 
 def receive(queue: Proxy, voucher: bytes) -> bytes | None:
-    """The item of a voucher that this process has got. None: it has gone back, with the session."""
+    """Fetches the item of a voucher. None: the session has ended, and the voucher has gone back to the queue."""
     parts: list[bytes] = []
     try:
         while (part := queue._ask("part", (voucher, len(parts)), READ).value) is not None:
@@ -94,9 +94,9 @@ def receive(queue: Proxy, voucher: bytes) -> bytes | None:
 
 
 def has_arrived(queue: Proxy, voucher: bytes) -> bool:
-    """Says so. False: it has gone back before."""
+    """Confirms the arrival. False: the voucher has already gone back to the queue."""
     try:
-        with suppress(OutcomeUnknown):  # rather twice than never, as where that word is lost for a small one
+        with suppress(OutcomeUnknown):  # deliver twice rather than never, as for a small item
             queue._ask("arrived", (voucher,), CALL)
     except LockLost:
         return False

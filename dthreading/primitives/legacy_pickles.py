@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pickles of version 0.1.0 that name an object of the embedded group: under the path of the script that had it.
+"""Pickles of version 0.1.0, which name objects of the embedded group under the path of the script that made them.
 
-Today a name belongs to a project. The group knows what has moved there and what has stayed, so it is asked.
+A name now belongs to a project. Only the group knows which objects have moved there, so it is asked.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 __all__ = ["SERVERS", "home", "stayed"]
 
 SERVERS: Final = ()
-"""What such a pickle has for the embedded group's servers. Today's have "", which that version reads as the same."""
+"""The embedded group's servers in such a pickle. Newer ones have "", which version 0.1.0 reads the same way."""
 
 stayed: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
-"""What is still under a script's path: a pickle of it is again one whose object may have to be looked for."""
+"""Targets that are still under a script's path. They are pickled the old way, so that they are looked up again."""
 
 
 def home(namespace: str, name: str, kind: str, lifetime: int) -> str:
-    """The namespace where today's programs find what such a pickle means."""
+    """The namespace in which the object of such a pickle is now."""
     settings = config.bind()
     if settings.servers or lifetime != Lifetime.NAMED or namespace == settings.namespace:
         return namespace
@@ -37,5 +37,5 @@ def home(namespace: str, name: str, kind: str, lifetime: int) -> str:
     try:
         return str(ask_server(settings, server, "home", (namespace, name, kind, program())))
     except GroupUnreachable:
-        ask_server(settings, server, "status", ())  # answers: a replica of that version runs, and hangs up on the other
+        ask_server(settings, server, "status", ())  # if this works, a 0.1.0 replica runs and knows no "home"
         return namespace

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long an object lives: kept by this process until the last proxy of it is gone, and a while longer if it travels;
-or until somebody deletes it.
+"""How long an object lives: until its last proxy here is gone (a while longer if it was sent to another process), or
+until somebody deletes it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ travelling: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
 
 
 class Pin:
-    """Its end is the end of its proxy, which has the only reference to it."""
+    """Keeps a target attached. Its proxy holds the reference, so the target is detached when the proxy is collected."""
 
     __slots__ = ("__weakref__", "target")
 
@@ -55,18 +55,19 @@ def _let_go(target: Target, pin: Callable[[], object] | None) -> None:
 
 
 LINGER_S: Final = 60.0
-"""How long a private object is kept after its last proxy here has gone, if that was pickled or forked: the other side
-may not have come to it yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs."""
+"""How long a private object that was pickled or forked outlives its last proxy here: the other process may not have
+attached yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs.
+"""
 
 _lingering: Final[deque[tuple[float, Target, Callable[[], object] | None]]] = deque()
 
 
 def delete(name: str, *, namespace: str | None = None) -> bool:
-    """Ends the object of that name, whatever its state: whoever waits for it hears `ObjectGone`. For operators.
+    """Deletes the object of that name, whatever its state; its waiters get `ObjectGone`. For operators.
 
     Args:
         name: the object's name.
-        namespace: where it lives; if left out, where an object of this name would that is made on the same line.
+        namespace: where it lives. The default is that of a `Lock(name=name)` made on the same line.
 
     Returns:
         Whether there was one.
@@ -76,5 +77,5 @@ def delete(name: str, *, namespace: str | None = None) -> bool:
     if namespace is None and settings.by_project:
         caller = sys._getframe(1)  # noqa: SLF001 - the only way to see whose project it is
         namespace = place_of(caller.f_globals, caller.f_code.co_filename).namespace(named=True)
-    stop_keeping()  # or a proxy that is made next could come to the old object before its recall does
+    stop_keeping()  # else a new proxy could use the kept old object before the recall arrives
     return bool(ask_any(settings, "delete", (settings.namespace if namespace is None else namespace, name)))

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects stay in their process, until they are shared: pickled, inherited by a fork, or asked for a
-`fence`. Nobody else can reach them before, so they are the interpreter's own and cost what those cost.
+"""Private objects stay in their process until they are shared: pickled, inherited by a fork, or asked for a `fence`.
+Until then no other process can reach them, so they wrap the interpreter's own primitives and cost about the same.
 
-A class that can do this has a second one, derived from it, which its private objects have while they are local
-(`Local`). Sharing makes a *twin* in the group, puts into it all that is in and around the object, and then the object
-becomes its twin: it gets the twin's name and its own class back. What is shared pays nothing for what is local.
+Each class that supports this has a subclass, derived from `Local`, which its private objects have while they are local.
+To share an object (a *move*), a *twin* is made in the group and given the object's state, holders and waiters. The
+object then takes over the twin's name and gets its ordinary class back, so shared objects pay nothing for any of this.
 
-Whoever is in the middle of a call while the object moves finds its local object closed, and goes on in the group.
+A call that is under way during the move finds the local object closed, and continues in the group.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -32,28 +32,30 @@ if TYPE_CHECKING:
 __all__ = ["Local", "busy", "forget", "has_complaint", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
 
 sharing: Final = _thread.RLock()
-"""Held while an object moves. Whoever has to know where it has gone waits for this."""
+"""Held while an object moves. A thread that needs the outcome of the move waits for it."""
 
 homes: Final[set[weakref.ref[Local]]] = set()
-"""All that are local. Each operation of a set is one step in C, as its objects have no `__hash__` of their own."""
+"""All local objects. Set operations are atomic here, since the objects define no `__hash__`."""
 
 forget: Final = homes.discard
 
 moving: Final[dict[int, Proxy]] = {}
-"""The twins of those that are on their way, by id. An item of a queue may have that queue in it."""
+"""The twins of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
 
 _TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_born")
-"""What a proxy knows of its object in the group."""
+"""The attributes that tie a proxy to its object in the group."""
 
 
 def on_its_way(proxy: Local) -> Proxy | None:
-    """Its twin. What an interrupt left behind of an earlier object in the same place is not."""
+    """The proxy's twin, if it is moving. Ignores an entry that an interrupt left for an earlier object with the same
+    id.
+    """
     twin = moving.get(id(proxy))
     return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
 
 
 def has_complaint(proxy: Proxy) -> bool:
-    """Whether its first use is worth a word, and is still to come."""
+    """Whether a PrivateNameWarning is still due at the proxy's first use."""
     return proxy._local_site is None and proxy._proxy_named.complaint is not None
 
 
@@ -63,9 +65,9 @@ class Local(Proxy, metaclass=LocalClass):
     __slots__ = ()
 
     _local_methods: ClassVar[Callable[[type[Proxy]], Any]]
-    """Gets those methods of a class that this one has others of."""
+    """Gets from a class the methods that this local class overrides."""
     _local_replaces: ClassVar[Any]
-    """What they are in the shared class."""
+    """Those methods of the shared class, as they were at import: see `proxy._local_of`."""
 
     def __init_subclass__(cls, *, shared: type[Proxy] | None = None) -> None:
         super().__init_subclass__()
@@ -80,22 +82,22 @@ class Local(Proxy, metaclass=LocalClass):
                 setattr(cls, name, getattr(cls._local_shared, name))
 
     def _local_arguments(self) -> tuple[Any, ...]:
-        """With which its twin is made."""
+        """The arguments with which the twin is made."""
         return ()
 
     def _local_move(self) -> None:
-        """Makes it the group's, with `sharing` held; or raises, and it is as it was."""
+        """Moves the object to the group; `sharing` is held. If this raises, the object stays local and unchanged."""
         raise NotImplementedError
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
-        """A fork comes. Whether this object can do without the group until parent or child come to it."""
+    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
+        """Prepares for a fork. Returns whether the object needs no call to the group until parent or child uses it."""
         return False
 
     def _local_inherited(self, why: object) -> None:
-        """In a forked child that it could not be shared with: from here on it is the child's own."""
+        """Called in a forked child if the object could not be shared: it becomes the child's own."""
         raise NotImplementedError
 
-    # --- its name, which few ever ask for
+    # --- its name, made on demand
 
     def _local_name(self) -> Name:
         site = self._local_site
@@ -105,13 +107,13 @@ class Local(Proxy, metaclass=LocalClass):
         return self._proxy_named
 
     def _local_seed(self, seed: str) -> None:
-        """On both sides of a fork it gets its name from this."""
+        """Sets the seed from which parent and child derive the same name."""
         site = self._local_site
         if site is not None and not site[3]:
             self._local_site = (site[0], site[1], site[2], seed)
 
     def _local_call(self, named: Name) -> None:
-        """Nobody in the group knows it yet, so it can still be called otherwise."""
+        """Renames the object, which is possible while the group does not know it."""
         self._local_site = None
         self._proxy_named = named
         for name in _TWINS:
@@ -120,7 +122,7 @@ class Local(Proxy, metaclass=LocalClass):
         self._proxy_settled = False
 
     def _local_known(self) -> None:
-        """It has the name that it will have when it is shared."""
+        """Gives the object the name and target that it will have when it is shared."""
         if not hasattr(self, "_proxy_target"):
             self._local_shared._proxy_be(self, self._local_name(), self._local_arguments())
 
@@ -132,7 +134,7 @@ class Local(Proxy, metaclass=LocalClass):
         return self._proxy_target.name
 
     def _proxy_settle(self) -> None:
-        """Somebody has called a method of the shared class, as `map(Queue.get, queues)` does."""
+        """Shares the object, because a method of the shared class was called on it, as by `map(Queue.get, queues)`."""
         share(self)
         if not self._proxy_settled:
             self._proxy_settle()
@@ -140,20 +142,20 @@ class Local(Proxy, metaclass=LocalClass):
     # --- the moment in which it is shared
 
     def _local_twin(self) -> Any:
-        """The same object in the group, as yet unknown to anybody but the caller."""
+        """Makes the proxy of the twin, which only the caller knows so far."""
         twin = self._local_shared._proxy_called(self._local_name(), self._local_arguments())
         twin._proxy_revived(self._proxy_state())
         return twin
 
     def _local_become(self, twin: Proxy) -> None:
-        """It knows what its twin knows. The local object is still what counts."""
+        """Copies the twin's target and records. The local state is still the valid one."""
         for name in _TWINS:
             if hasattr(twin, name):
                 setattr(self, name, getattr(twin, name))
         remember(self)
 
     def _local_stay(self) -> None:
-        """It was not to be. Next time its twin is another one, since the group may still know this one."""
+        """After a failed move, takes a new name: the group may still know the old twin."""
         self._local_call(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
@@ -165,8 +167,8 @@ class Local(Proxy, metaclass=LocalClass):
 
 
 def soon_s() -> float:
-    """How long a fork or a pickle waits for the group, beyond its patience: one that is away must not hold up a fork. A
-    local one may have to be started first, which takes a while on a busy machine.
+    """How long a fork or a pickle waits for the group, on top of `patience`. An unreachable group must not block a
+    fork, but the embedded one may have to be started first, which takes a while on a busy machine.
     """
     settings = config.bind()
     return settings.lease if settings.embedded else 1e-3
@@ -176,18 +178,18 @@ _NEVER: Final = contextlib.nullcontext()
 
 
 def busy(proxy: object) -> Any:
-    """The lock under which a private object runs the user's code: a barrier its action. That code may need `sharing`,
-    so a move takes this one first.
+    """The lock under which a private object runs user code (a barrier's action). That code may need `sharing`, so a
+    move takes this lock first.
     """
     return getattr(proxy, "_local_busy", _NEVER)
 
 
 def share(proxy: Proxy, named: Name | None = None) -> None:
-    """From here on the group has it, and this process is one of those that use it.
+    """Moves a local object to the group.
 
     Args:
-        proxy: whatever is local; what is shared stays as it is.
-        named: what it is called there, if not by a name of its own.
+        proxy: the object; one that is already shared is left alone.
+        named: its name in the group, in place of its own.
 
     Raises:
         GroupUnreachable: the group did not answer; the object stays local.
@@ -207,7 +209,7 @@ def share(proxy: Proxy, named: Name | None = None) -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    # Nothing is half way when a process forks. One step in C each: no interrupt can come between.
+    # No move is half done at a fork. The hooks are C functions, so no interrupt can split them.
     os.register_at_fork(
         before=sharing.acquire,
         after_in_parent=sharing.release,

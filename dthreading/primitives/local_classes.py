@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The classes that private objects have while they are local pass for those that users know.
+"""Makes the classes of local objects pass for the public classes that they stand in for.
 
 `type(lock)()` makes another lock, `isinstance(lock, type(other))` holds whichever of the two has been shared, and a
 table by class has one entry for both.
@@ -15,7 +15,7 @@ __all__ = ["LocalClass"]
 
 
 class LocalClass(type):
-    """The class of those classes. Where they say `shared=`, that is the one that users know."""
+    """The metaclass of local classes. Their `shared=` names the public class."""
 
     def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any], **words: Any) -> Any:
         if not words and any(known(base) is not base for base in bases):  # somebody derives from `type(queue)`
@@ -23,7 +23,7 @@ class LocalClass(type):
         return super().__new__(cls, name, bases, body, **words)
 
     if not TYPE_CHECKING:
-        # No frame of ours may stand between a constructor and its caller, who says what the object is called.
+        # No frame of ours may stand between a constructor and its caller, whose frame names the object.
         __call__ = property(operator.attrgetter("_local_shared"))
 
     def __instancecheck__(cls, instance: Any) -> bool:
@@ -40,7 +40,7 @@ class LocalClass(type):
 
 
 def known(cls: Any) -> Any:
-    """The class that users know, of one while local; any other is itself."""
+    """The public class for a local class; any other class unchanged."""
     return getattr(cls, "_local_shared", cls) if isinstance(cls, LocalClass) else cls
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Condition while local: a line of waiters beside a private lock, with which it moves (`local_lock_group`).
 
-A notification is never spent on who has stopped waiting, and an interrupt is raised once the lock is held again.
+A notification is never spent on a thread that has stopped waiting. An interrupt is raised once the lock is held again.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -34,13 +34,13 @@ class LocalCondition(Condition, Local, shared=Condition):
     """A private Condition."""
 
     _local: deque[Waiter]
-    """Who waits to be notified."""
+    """The threads that wait to be notified."""
 
     def _local_begin(self) -> None:
         self._local = deque()
 
     def _local_over(self, lock: Any) -> None:
-        """The last step of its constructor: over this lock, or one of its own."""
+        """The last step of the constructor: binds the condition to `lock`, or to a new RLock."""
         if lock is None:
             self._lock = lock = _own_lock(self)
             self._local_join(lock)
@@ -60,7 +60,7 @@ class LocalCondition(Condition, Local, shared=Condition):
         members.add(weakref.ref(self, members.discard))
 
     if not TYPE_CHECKING:
-        # The lock's own, without a step between.
+        # The lock's own methods, with no Python frame in between.
         __enter__ = WayOut(operator.attrgetter("_lock.__enter__"))
         __exit__ = WayOut(operator.attrgetter("_lock.__exit__"))
 
@@ -96,7 +96,7 @@ class LocalCondition(Condition, Local, shared=Condition):
             self._proxy_complain()
         lock, line = self._lock, self._local
         lock_group = lock._local
-        # In this order: if the lock is here after nobody was in line, nobody waits in the group either.
+        # The order matters: if the lock is still local after the line was seen empty, nobody waits in the group.
         if not line and is_local(lock) and lock_group.is_held():
             return
         with lock_group.mutex:
@@ -108,7 +108,7 @@ class LocalCondition(Condition, Local, shared=Condition):
                 return
         joined(self)._notify(n)
 
-    # --- it goes with its lock
+    # --- it moves with its lock
 
     def _proxy_settle(self) -> None:
         Local._proxy_settle(self)
@@ -117,17 +117,17 @@ class LocalCondition(Condition, Local, shared=Condition):
         share(self._lock)
         joined(self)
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
+    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
         return True
 
     def _local_inherited(self, why: object) -> None: ...
 
 
-# --- Calls that may be under way while it moves. They are no methods: its class may be the shared one by now.
+# --- Calls that may be under way during a move. Functions, since the object's class may have changed by then.
 
 
 def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
-    """All of it, or what is left of it after an interrupt."""
+    """Performs the wait, or resumes it after an interrupt."""
     lock, line = condition._lock, condition._local
     lock_group = lock._local
     mutex = lock_group.mutex
@@ -161,7 +161,7 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
 
 
 def _follow(condition: LocalCondition, waiter: Waiter) -> None:
-    """The lock has moved. The rest of the wait is in the group, where it was begun in this thread's name."""
+    """Finishes a wait in the group, where the move has begun it under this thread's token."""
     assert waiter.call is not None
     client, call = waiter.call
     if waiter.answer is None:
@@ -174,7 +174,7 @@ def _follow(condition: LocalCondition, waiter: Waiter) -> None:
 
 
 def _own_lock(condition: LocalCondition) -> Any:
-    """An RLock that was made where the condition was."""
+    """Makes the condition's own RLock, named after the place where the condition was made."""
     lock: Any = RLock.__new__(RLock)
     lock.__class__ = GROUPED[RLock]
     lock._proxy_settled = False

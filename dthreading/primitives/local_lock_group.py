@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A private lock and the conditions over it, which move together.
 
-Before the lock moves, whoever waits is put in line in the group, in his turn and in his own name: the twin of the lock
-is taken for him, and a `wait` there lets it go again. Nobody else knows the twin yet, so that waits for nobody. The
-waiting threads go on with these calls, for the time that they have left. Nobody begins or ends a wait locally
-meanwhile, nor notifies: all that takes the mutex of the lock's `LockGroup`.
+Before the lock moves, each waiter is queued in the group, in order and under its own token: the twin lock is acquired
+for it, and a `wait` there releases it again. Nobody else knows the twin yet, so this never blocks. The waiting threads
+then take over these calls, with the time that they have left. Meanwhile no local wait begins or ends and nobody
+notifies, since all of that takes the mutex of the lock's `LockGroup`.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -41,52 +41,52 @@ __all__ = ["GROUPED", "LockGroup", "Waiter", "joined", "wake_all"]
 class Waiter:
     """A thread that waits locally.
 
-    An interrupt may come between any two lines of a wait, and the lock must be held again when it is raised. So what
-    has been done is noted in the very step that does it, and the thread goes on from there.
+    An interrupt may come between any two lines of a wait, and the lock must be held again when it is raised. So each
+    step is recorded atomically with its effect, and the wait resumes from there.
     """
 
-    # What most never need stands in the class: it need not be made for each wait.
+    # Defaults are class attributes, so most waits never allocate them.
     notified: bool | None = None
     gone: Sequence[None] = ()
-    """Has an element once it has left the line, and was not notified."""
+    """Non-empty once it has left the line without being notified."""
     call: tuple[Any, Any] | None = None
-    """The client and its call, with which it goes on if the lock moves."""
+    """The client and the call with which the wait continues if the lock moves."""
     answer: Answer | None = None
-    """What that call has given."""
+    """The answer to that call."""
     troubles: tuple[BaseException, ...] = ()
 
     def __init__(self, seconds: float | None) -> None:
         self.asleep: Any = _thread.allocate_lock()
-        """To release it wakes the thread. (`queue.SimpleQueue` would be simpler to wake, but before 3.13 its `get` may
-        wait for ever when the time runs out in the middle of it.)
+        """Releasing this wakes the thread. (`queue.SimpleQueue` would be simpler, but before 3.13 its `get` may block
+        for ever when the timeout expires at the wrong moment.)
         """
         self.asleep.acquire()
         self.until = None if seconds is None else monotonic() + seconds
         self.ident = _thread.get_ident()
         self.begun: list[Any] = []
-        """It stands in line, and has let go of the lock; last, of an RLock, how deep it was."""
+        """Non-empty once it is in line and has released the lock. For an RLock the last element has the depth."""
         self.taken: list[bool] = []
-        """How often it has the lock again."""
+        """One element for each level of the lock that it has reacquired."""
 
     @property
     def depth(self) -> int:
-        """How often it had the lock."""
+        """How many levels of the lock it held."""
         state = self.begun[-1]
         return 1 if state is None else int(state[0])
 
     @property
     def is_back(self) -> bool:
-        """Whether it has the lock as before."""
+        """Whether it has reacquired all of them."""
         return bool(self.begun) and len(self.taken) >= self.depth
 
     def left(self) -> float | None:
-        """Of its time."""
+        """What is left of its timeout."""
         if self.troubles:
             return 0.0
         return None if self.until is None else max(0.0, self.until - monotonic())
 
     def sleep(self) -> None:
-        """Until it may have been notified, or its time is up."""
+        """Sleeps until it may have been notified, or its time is up."""
         left = self.left()
         self.asleep.acquire(True, -1 if left is None else left)
 
@@ -98,7 +98,7 @@ _do: Final = deque[Any](maxlen=0).extend
 
 
 def wake_all(waiters: Iterable[Waiter]) -> None:
-    """In one step. Who was woken before, and has not come to look yet, need not be woken again."""
+    """Wakes them atomically, skipping those that were woken and have not run yet."""
     _do(map(_release, filter(_is_locked, map(_asleep, waiters))))
 
 
@@ -111,33 +111,33 @@ class LockGroup:
         local = lock._local_lock
         is_reentrant = isinstance(lock, RLock)
         self.is_held: Callable[[], bool] = local._is_owned if is_reentrant else local.locked
-        """An RLock by the calling thread, a Lock by anybody, as in the standard library."""
+        """Whether it is held: an RLock by the calling thread, a Lock by anybody, as in the standard library."""
         self.let_go: Callable[[], Any] = local._release_save if is_reentrant else local.release
-        """The step that frees it, whatever its depth."""
+        """Releases the lock completely, whatever its depth."""
         self.mutex: Any = _thread.RLock()  # a signal handler may notify in the middle of a notify
         self.members: set[weakref.ref[Any]] = set()
         self.twin: Any = None
-        """Of the lock, while it moves and somebody waits."""
+        """The lock's twin, during a move with waiters."""
         self.calls: list[Any] = []
-        """Begun in the names of those who wait."""
+        """The calls that were begun for the waiters."""
 
     def local_conditions(self) -> list[Any]:
-        """Those that still are."""
+        """The conditions that are still local."""
         conditions = [reference() for reference in list(self.members)]
         return [condition for condition in conditions if condition is not None and isinstance(condition, Local)]
 
     def check(self) -> None:
-        """A signal handler cannot share what its own thread is in the middle of using: it would wait for itself."""
+        """Raises if a signal handler tries to share what its own thread is using: it would wait for itself."""
         steps = functools.partial(self.mutex.acquire, True, BUSY_S), self.mutex.release
         if self.mutex._is_owned() or not list(takewhile(bool, map(operator.call, steps))):
             raise RuntimeError("it cannot be shared in the middle of one of its own calls")
 
     def line_up(self, lock: Any) -> None:
-        """Whoever waits locally waits in the group as well, from here on."""
+        """Queues every local waiter in the group as well."""
         waiting = [(condition, waiter) for condition in self.local_conditions() for waiter in condition._local]
         if not waiting:
             return
-        if lock._local_name().lifetime != Lifetime.PRIVATE:  # others may have it, and who waits would wait for them
+        if lock._local_name().lifetime != Lifetime.PRIVATE:  # others may hold it, and the move would wait for them
             raise RuntimeError("somebody waits for a private condition over this lock, so it cannot get a name now")
         twin = lock._local_twin()
         attach(twin)
@@ -160,11 +160,11 @@ class LockGroup:
             if not client.is_parked(call):
                 client.end(call)  # raises why
             waiter.call = client, call
-        # Now, so that there is nothing left to do for them once the lock has moved: they wait for the mutex.
+        # Wake them now, so that nothing is left to do after the move. Until then they block on the mutex.
         wake_all([waiter for _, waiter in waiting])
 
     def moved(self, lock: Any) -> None:
-        """Or it was not to be, and all go on waiting locally."""
+        """Ends a move: the conditions follow their lock or, if it failed to move, the waiters stay local."""
         conditions, calls = self.local_conditions(), self.calls
         self.calls, self.twin = [], None
         if not is_local(lock):
@@ -188,7 +188,7 @@ class GroupedOwnable(LocalOwnable):
     _local: LockGroup
 
     def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:
-        """The operation by which a thread gets it, with its arguments and policy."""
+        """The operation that acquires the lock for a thread, with its arguments and policy."""
         raise NotImplementedError
 
     def _local_twin(self) -> Any:
@@ -205,7 +205,7 @@ class GroupedOwnable(LocalOwnable):
                 lock_group.moved(self)
 
     def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:
-        """Its conditions are, too, unless somebody waits: then there is something to share."""
+        """The conditions are left to their first user too, unless a thread waits: then there is state to share."""
         lock_group = self._local
         lock_group.check()
         with lock_group.mutex:
@@ -229,7 +229,7 @@ class GroupedLock(GroupedOwnable, LocalLock, shared=None):
 
     __slots__ = ()
 
-    def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:  # noqa: ARG002 - of an RLock
+    def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:  # noqa: ARG002 - used by RLock
         return "acquire", (False, token), TRY_ACQUIRE
 
 
@@ -246,7 +246,7 @@ GROUPED: Final[dict[type, Any]] = {Lock: GroupedLock, RLock: GroupedRLock}
 
 
 def joined(condition: Any) -> Any:
-    """Its lock has gone to the group, and so does the condition."""
+    """Gives the shared class to a condition whose lock has moved to the group."""
     if isinstance(condition, Local):
         with sharing:
             if isinstance(condition, Local):

@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock and RLock while local: the interpreter's own, behind a way in that sees whether it is still the right one.
+"""Lock and RLock while local: the interpreter's own lock, with a check on entry that the object has not moved.
 
-One rule holds with the GIL and without it: a thread takes or releases the local lock *first*, and looks *then* whether
-the object is local. A move does it the other way round: it sets up a `Door`, looks who is inside, and closes the
-door. So the move sees what the thread did, or the thread sees the door. Only the ways out do not look, since they are
-C (`interpreter`); a move points them to Python before it begins.
+One rule makes this safe with and without the GIL: a thread *first* acquires or releases the local lock, and *then*
+checks whether the object is still local. A move does the reverse: it sets up a `Closing`, reads the holder, and
+completes the closing. So either the move sees what the thread did, or the thread sees the closing. Only `release` and
+`__exit__` do not check, since they are C functions (see `interpreter`); a move first redirects them to Python.
 
-If nobody is inside, the twin in the group need not even exist: whoever comes first makes it. If somebody is, the twin
-is acquired for him before the door closes.
+If the lock is free, the twin need not even exist in the group: its first user makes it. If it is held, the twin is
+acquired for the holder before the closing completes.
 """
 
-# ruff: noqa: B007, PLR1704, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
+# ruff: noqa: B007, PLR1704, SLF001 - `for taken in ...` acquires and assigns atomically; the underscore is for users
 
 from __future__ import annotations
 
@@ -38,20 +38,23 @@ if TYPE_CHECKING:
 __all__ = ["LocalLock", "LocalOwnable", "LocalRLock", "is_local"]
 
 LOOK_S: Final = 0.02
-"""After this, whoever waits locally looks whether the lock is still there, and then after twice as long each time.
-Where it was shared while somebody held it, and is released in the group, nobody here wakes him."""
+"""A local waiter checks after this long whether the lock has moved, and doubles the interval each time. Nothing wakes
+it if the lock was shared while held, and is then released in the group.
+"""
 
 LOOK_S_MAX: Final = 1.0
-"""The most between two looks."""
+"""The longest such interval."""
 
 ATTEMPTS: Final = 3
 TURN_S: Final = 0.02
-"""At each such attempt to move a lock, the move waits so long to have it itself: it may change hands all the time."""
+"""At every ATTEMPTS-th attempt a move waits this long to acquire the lock itself, since it may change
+hands constantly.
+"""
 
 _AT_ONCE: Final = itertools.repeat(False)
 _NOT_YET: Final[Iterator[bool]] = iter(())
 _ANYBODY: Final = Holder(0, 1)
-"""Who holds a Lock: it has no owner."""
+"""The holder of a Lock, which has no owner."""
 _ref: Final = weakref.ref
 
 
@@ -61,28 +64,28 @@ class Door(Decisions):
     __slots__ = ()
 
     def close(self, inside: Holder) -> bool:
-        """With him inside, who has the group's lock then. Whether it has closed."""
+        """Tries to close with that holder, who then holds the group's lock. Returns whether it succeeded."""
         return self.decide("inside", inside) is not None
 
     def closed_on(self) -> Holder | None:
-        """Who was inside when it closed. None: it is open, and stays so."""
+        """The holder at the moment of closing. None: it has not closed, and this call makes the attempt fail."""
         inside: Holder | None = self.decide("inside", None)
         return inside
 
     def claim(self) -> bool:
-        """True once: for the thread that takes over the hold of who was inside."""
+        """True only once: for the thread that takes over the hold that moved to the group."""
         me = object()
         return self.decide("claimed", me) is me
 
 
 def is_local(lock: Ownable) -> bool:
-    """Whether the local lock still counts. Then a later move sees all that this thread has done to it so far."""
+    """Whether the local lock is still the valid one. If so, a later move sees all that this thread has done to it."""
     door = lock._local_door
     return door is None or door.closed_on() is None
 
 
 class LocalOwnable(Local, Ownable):
-    """What both share."""
+    """What the local Lock and RLock share."""
 
     __slots__ = ()
 
@@ -144,8 +147,8 @@ class LocalOwnable(Local, Ownable):
                 _become(self)
 
     def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:
-        """What is in a lock ends with those who hold it or wait for it. So a free one may be made anew by whoever comes
-        first; all that parent and child must agree on is its name, and few will ever have to have one.
+        """A lock's state ends with its holders and waiters, so a free one can be made anew by its first user. Parent
+        and child only have to agree on its name, which is made on demand.
         """
         if not is_local(self):
             return True
@@ -155,7 +158,7 @@ class LocalOwnable(Local, Ownable):
         return _close_free(self)
 
     def _local_inherited(self, why: object) -> None:
-        """It is as it was at the fork, as in `threading`: the child may be inside its parent's `with`."""
+        """Keeps the state at the fork, as `threading` does: the child may be inside its parent's `with`."""
 
     # --- what can be read
 
@@ -168,18 +171,18 @@ class LocalOwnable(Local, Ownable):
         if is_local(self):
             self._local_lock._at_fork_reinit()
         elif is_inherited(self._proxy_born):
-            # Left to whoever comes first, and this child wants one of its own.
+            # The fork left the lock to its first user, but this child wants one of its own.
             self._local_lock._at_fork_reinit()
             _reopen(self)
         else:
             _gone(self)._at_fork_reinit(self)
 
 
-# --- Calls that may be under way while the lock moves. They are no methods: its class may be the shared one by now.
+# --- Calls that may be under way during a move. Functions, since the lock's class may have changed by then.
 
 
 def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, taken: bool = False) -> bool:
-    """Not at once: somebody is inside, or the lock has been shared, or it is used for the first time."""
+    """The slow path of acquire: the lock is held, has been shared, or is used for the first time."""
     try:
         if lock._local_taker is _NOT_YET:
             _begin(lock)
@@ -206,15 +209,15 @@ def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, tak
 
 
 def _begin(lock: LocalOwnable) -> None:
-    """The first use. If nobody else shares it by name, that may be worth a word."""
+    """Prepares the first use, and issues the pending warning, if any."""
     if has_complaint(lock):
         lock._proxy_complain()
     lock._local_taker = map(lock._local_lock.acquire, _AT_ONCE)
 
 
 def _is_counted(lock: LocalOwnable) -> bool:
-    """We have taken the local lock, and it is closed. Whether we are inside all the same: it closed on
-    us.
+    """After acquiring a local lock that has closed: releases it, and returns whether the move counted this thread as
+    the holder.
     """
     door, holder = lock._local_door, _holder(lock)
     counted = door.closed_on() == holder and door.claim()
@@ -227,7 +230,7 @@ def _is_counted(lock: LocalOwnable) -> bool:
 
 
 def _let_go(lock: LocalOwnable) -> None:
-    """Gives up the local RLock, which counts no more, so that whoever waits for it goes on to the group."""
+    """Releases the closed local RLock completely, so that its waiters go on to the group."""
     if lock._local_door.closed_on().ident == _thread.get_ident():
         lock._local_door.claim()
     if lock._local_lock._is_owned():
@@ -235,13 +238,13 @@ def _let_go(lock: LocalOwnable) -> None:
 
 
 def _back_out(lock: LocalOwnable) -> None:
-    """An interrupt has come after the local lock was taken."""
+    """Undoes the acquire of the local lock after an interrupt."""
     if is_local(lock) or _is_counted(lock):
         _leave(lock)
 
 
 def _leave(lock: LocalOwnable, *error: Any) -> None:
-    """The way out while the lock moves, and after, for whoever has come in before."""
+    """Releases during or after a move, for a thread that acquired before it."""
     leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock
     leave(lock, lambda: _gone(lock).__exit__(lock, *error) if error else _gone(lock).release(lock))
 
@@ -274,14 +277,14 @@ def _leave_rlock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
 
 
 def _leave_by(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
-    """The same for a lock that nobody was inside of: it has its ways out, which must not keep it alive."""
+    """`_leave` by a weak reference: the lock refers to its exit functions, which must not keep it alive."""
     lock = reference()
     if lock is not None:
         _leave(lock, *error)
 
 
 def _check(lock: LocalOwnable) -> None:
-    """The group's Lock is held for whoever has the local one. If nobody has, it is free."""
+    """Releases the group's Lock if it was acquired for a local holder who has left since."""
     if lock._local_lock.acquire(False):
         try:
             if _claim(lock):
@@ -291,12 +294,12 @@ def _check(lock: LocalOwnable) -> None:
 
 
 def _claim(lock: LocalOwnable) -> bool:
-    """Of a Lock that is local no more: whether it is this thread that takes over the group's."""
+    """For a Lock that has moved: whether this thread is the one that takes over the group's hold."""
     return lock._local_door.closed_on() is _ANYBODY and bool(lock._local_door.claim())
 
 
 def _gone(lock: LocalOwnable) -> Any:
-    """It is local no more: the class whose methods to go on with."""
+    """Finishes the move of a closed lock, and returns the shared class, whose methods apply from now on."""
     if isinstance(lock, Local):
         with sharing:
             if isinstance(lock, Local):
@@ -304,7 +307,7 @@ def _gone(lock: LocalOwnable) -> Any:
     return lock._local_shared
 
 
-# --- The steps of a move. No methods either: a signal handler that uses the lock may take the last one in between.
+# --- The steps of a move. Functions too: a signal handler that uses the lock may finish the move in between.
 
 
 def _holder(lock: LocalOwnable) -> Holder:
@@ -318,13 +321,13 @@ def _point_exits(lock: LocalOwnable, to: Callable[..., None]) -> None:
 
 
 def _close_free(lock: LocalOwnable) -> bool:
-    """Closes the local object if nobody is inside, and says so."""
+    """Closes the local lock if it is free. Returns whether it did."""
     door = lock._local_door = Door()
     return _holder(lock) is NOBODY and door.close(NOBODY)
 
 
 def _close_held(lock: LocalOwnable) -> None:
-    """Closes the local object on whoever is inside, unless he leaves meanwhile. He has the group's lock then."""
+    """Acquires the twin for the present holder and closes the local lock, unless that holder leaves meanwhile."""
     owner, depth = _holder(lock)
     if not depth:
         return
@@ -354,7 +357,7 @@ def _close_held(lock: LocalOwnable) -> None:
 
 
 def _wait_for_turn(lock: LocalOwnable) -> None:
-    """It changes hands faster than the group answers. While this thread has it, the local object closes on nobody."""
+    """For a lock that changes hands faster than the group answers: acquires it, and closes it as free."""
     taken = False
     try:
         for taken in map(lock._local_lock.acquire, (True,), (TURN_S,)):
@@ -365,22 +368,22 @@ def _wait_for_turn(lock: LocalOwnable) -> None:
             lock._local_door = door
     finally:
         if taken:
-            with contextlib.suppress(RuntimeError):  # a signal handler has let go of it
+            with contextlib.suppress(RuntimeError):  # a signal handler has released it
                 lock._local_lock.release()
 
 
 def _reopen(lock: LocalOwnable) -> None:
-    """It stays local after all."""
+    """Undoes a failed move."""
     lock._local_exit.__call__, lock._local_release.__call__ = lock._local_lock.__exit__, lock._local_lock.release
     lock._local_stay()
     lock._local_door = None
 
 
 def _become(lock: LocalOwnable) -> None:
-    """The last step: nothing of it is local any more."""
+    """The last step of a move: gives the lock the shared class."""
     Local._local_known(lock)
     with contextlib.suppress(AttributeError):  # a signal handler has done it
-        _point_exits(lock, functools.partial(_leave, lock))  # for who has them already
+        _point_exits(lock, functools.partial(_leave, lock))  # for `with` blocks that are running
         lock.__class__ = lock._local_shared
         del lock._local_exit, lock._local_release
     forget(weakref.ref(lock))

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base of local objects other than locks: the standard library's own, around a `Monitor` that can be closed.
 
-All of them keep their state under one lock and wait on conditions over it. A `Monitor` is such a condition. Once it is
-closed, whoever comes or waits hears `Moved`, and goes on in the group with the time that is left.
+Each keeps its state under one lock and waits on conditions over it. A `Monitor` is such a condition. Once it is closed,
+every caller and waiter gets `Moved`, and continues in the group with the time that is left.
 
-Who waits for an event or at a barrier must not miss what happens while he is on his way there: a flag that is up for a
-moment, a reset. So the move begins his call in the group for him, before anybody else can reach the object there.
+A thread that waits for an event or at a barrier must not miss a brief `set` or a reset while it changes over. So the
+move begins that thread's call in the group, before anybody else can reach the object there.
 """
 
-# ruff: noqa: B007, SLF001 - a loop that ends at once takes and notes in one step; the underscore is for users
+# ruff: noqa: B007, SLF001 - `for taken in ...: break` acquires and assigns atomically; the underscore is for users
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ __all__ = ["Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 
 
 BUSY_S: Final = 5.0
-"""Longer than that no call keeps the lock of what it uses, however busy the machine is."""
+"""No call holds an object's mutex for longer than this, however busy the machine is."""
 
 LOOK_S: Final = 1e-4
 
@@ -55,7 +55,7 @@ class Sleeper:
         self.ident = _thread.get_ident()
 
     def leave(self) -> None:
-        """It will not wait for a call, or no longer."""
+        """Abandons the call that was begun for this thread, and prevents a later one."""
         self.gone = True
         begun, self.call = self.call, None
         if begun is not None:
@@ -65,16 +65,16 @@ class Sleeper:
 class Moved(Exception):
     """The object went to the group while a call of it was under way.
 
-    Whoever catches it goes on behind the `except`: inside, it would be shown with each error that comes of the call.
+    Retry after the `except` block: inside it, this exception would be chained to every error of the retry.
     """
 
     remaining: float | None = None
-    """Of the time of a call that has waited: each of its waits is given what the one before has left."""
+    """What is left of the timeout, if the call has waited."""
     sleeper: Sleeper | None = None
-    """Of a call that has waited."""
+    """The waiting thread, if the call has waited."""
 
     def left(self, timeout: float | None) -> float | None:
-        """Of the time that the call was given."""
+        """What is left of `timeout`."""
         return timeout if self.remaining is None else self.remaining
 
 
@@ -82,9 +82,9 @@ class Monitor(_threading.Condition):
     """A condition that can be closed.
 
     Args:
-        lock: the one that others of the same object have, too.
-        lets_go: whether to be notified is what one waits for, as with an event: who was, before it closed, is let go.
-            Others look again then what is there, and that is elsewhere.
+        lock: the mutex that all monitors of the object share.
+        lets_go: whether a notification itself ends the wait, as for an event: then a thread that was notified before
+            the close returns normally. Otherwise it has to check the state again, which is in the group by then.
 
     """
 
@@ -96,14 +96,14 @@ class Monitor(_threading.Condition):
         self._room_lets_go = lets_go
         self._room_sleepers: dict[Any, Sleeper] = {}
         self._room_stays: Callable[[], Exception] | None = None
-        """What `closed` is but for a move."""
+        """The value of `closed` apart from any move, such as a queue's ShutDown."""
         self.turned_out: list[Sleeper] = []
-        """Who waited when it closed, in order."""
+        """The threads that were waiting when it closed, in order."""
         self.closed: Callable[[], Exception] | None = None
-        """What whoever comes hears."""
+        """Once closed, makes the exception that callers get."""
 
     def close(self, why: Callable[[], Exception]) -> None:
-        """From here on, with the lock held."""
+        """Closes the monitor and wakes all waiters. The lock must be held."""
         if why is not Moved:
             self._room_stays = why
         self.closed = why
@@ -120,13 +120,13 @@ class Monitor(_threading.Condition):
         self.notify_all()
 
     def open(self) -> None:
-        """The object stays after all; whoever was turned out comes again."""
+        """Reopens after a failed move. The evicted waiters retry here."""
         self.closed = self._room_stays
         for sleeper in self.turned_out:
             sleeper.leave()
 
     def check(self) -> None:
-        """Raises what whoever comes hears, if it is closed."""
+        """Raises if the monitor is closed."""
         if self.closed is not None:
             raise self._room_refusal()
 
@@ -148,7 +148,7 @@ class Monitor(_threading.Condition):
         __exit__ = WayOut(operator.attrgetter("_room_leave"))
 
     def wait(self, timeout: float | None = None) -> bool:
-        """As the standard library's. But no notification is lost on who is interrupted, or late, as it comes."""
+        """As `threading.Condition.wait`, but an interrupt or a timeout never swallows a notification."""
         self.check()
         begun = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
@@ -179,7 +179,7 @@ class Monitor(_threading.Condition):
         return error
 
     def _room_back(self, waiter: Any, *, notified: bool) -> bool:
-        """Holds the lock again. Whether there was a notification after all."""
+        """Reacquires the lock. Returns whether the waiter was notified, perhaps only just now."""
         self.lock.acquire()
         notified = notified or waiter.acquire(False)
         if waiter in self._waiters:  # type: ignore[attr-defined]
@@ -189,31 +189,31 @@ class Monitor(_threading.Condition):
 
 
 class Monitored(Local):
-    """An object whose state is in monitors. Its class says which, and how what is in them comes into the group."""
+    """A local object whose state is guarded by monitors. Subclasses say which, and how the state moves to the group."""
 
     __slots__ = ()
 
     def _local_open(self, local: Any) -> None:
-        """The last step of its constructor."""
+        """Installs the local state; the last step of the constructor."""
         self._local = local
         if has_complaint(self):
-            self._local_close()  # whoever uses it first hears of that
+            self._local_close()  # so that the first use takes the slow path, which warns
         homes.add(weakref.ref(self, forget))
 
     def _local_monitors(self) -> tuple[Monitor, ...]:
-        """All of them, over one lock."""
+        """All its monitors, which share one lock."""
         return (self._local._cond,)
 
     def _local_is_new(self) -> bool:
-        """Whether it is as it was made, so that nothing has to be put into the group. With the lock held."""
+        """Whether it is in its initial state, so that nothing has to be sent to the group. The lock must be held."""
         raise NotImplementedError
 
     def _local_fill(self) -> None:
-        """Puts what is in its monitors, which are closed, into the group."""
+        """Sends the local state to the group. The monitors are closed."""
         raise NotImplementedError
 
     def _local_close(self, *, if_new: bool = False) -> bool:
-        """Nobody comes or waits from here on, unless it has to be new for that and is not."""
+        """Closes all monitors; with `if_new`, only if the object is in its initial state. Returns whether it did."""
         monitors = self._local_monitors()
         _wait_for_others(monitors[0].lock)
         with monitors[0].lock:
@@ -224,7 +224,7 @@ class Monitored(Local):
         return True
 
     def _local_line_up(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
-        """Begins `wait` in the group for those who were turned out, each in his own name."""
+        """Begins `wait` in the group for each evicted waiter, under that thread's token."""
         client = runtime.client()
         for sleeper in self._local._cond.turned_out:
             if not sleeper.gone:
@@ -258,7 +258,7 @@ class Monitored(Local):
             moving.pop(id(self), None)
 
     def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
-        """What is new need not be put anywhere, and is attached to with all the others."""
+        """An object in its initial state has nothing to send; the fork attaches it together with all others."""
         self._local_known()
         if not self._local_close(if_new=True):
             return False
@@ -267,13 +267,15 @@ class Monitored(Local):
         return True
 
     def _local_use(self) -> None:
-        """For the first time, and that is worth a word."""
+        """Reopens the monitors at the first use, and issues the pending warning."""
         self._local_reopen()
         self._proxy_complain()
 
 
 def _wait_for_others(lock: Any) -> None:
-    """A signal handler may share what its own thread is in the middle of using: to wait for that would be for ever."""
+    """Waits until the lock is free. Gives up after BUSY_S, since a signal handler may be sharing an object whose lock
+    its own thread holds.
+    """
     until = monotonic() + BUSY_S
     while isinstance(lock, _thread.LockType) and lock.locked():
         if monotonic() > until:
@@ -287,7 +289,7 @@ def attach(twin: Any) -> None:
 
 
 def moved_to(proxy: Any) -> Any:
-    """Who has the methods to go on with, for a call that has heard `Moved`."""
+    """The object on which to retry a call that got `Moved`."""
     if not isinstance(proxy, Monitored):
         return proxy
     with sharing:
@@ -300,7 +302,7 @@ def moved_to(proxy: Any) -> Any:
 
 
 class _InTheGroup:
-    """The shared methods of an object that is not of their class yet."""
+    """Gives the shared class's methods to an object that does not have that class yet."""
 
     def __init__(self, proxy: Monitored) -> None:
         self._proxy = proxy

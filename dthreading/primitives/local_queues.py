@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queue, LifoQueue and PriorityQueue while local: the standard library's, around three monitors over one lock.
 
-When they move, every item has to be sent. So all are turned into bytes first; if one cannot be, nothing has happened.
-Tasks that are in somebody's hands are taken in the group as well, since their `task_done` will come there.
+A move has to send every item, so it serializes all of them first: if one fails, nothing has changed. Unfinished tasks
+are taken in the group as well, since their `task_done` will go there.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -27,15 +27,16 @@ from dthreading.wire.values import encode_item
 __all__ = ["FifoOrder", "LifoOrder", "MonitoredQueue", "SmallestFirst"]
 
 TAKEN_MAX: Final = 100
-"""Of a queue whose `task_done` was never called, no more tasks than these move, at two calls each: most programs never
-call it, so all items that ever went through count as unfinished. A `join` waits for ever all the same."""
+"""The most unfinished tasks that move, at two calls each, if `task_done` was never called. Most programs never call it,
+so every item that ever passed counts as unfinished. `join` blocks for ever either way.
+"""
 
 BLOCK_MAX: Final = 1000
-"""Of items in order, so many stand in one list: to put another one among them moves no more than these."""
+"""The most items in one sorted block, which bounds the cost of an insertion."""
 
 
 class FifoOrder(queue.Queue[Any]):
-    """The standard library's, which can be moved out of, and shut down on every version."""
+    """`queue.Queue` with monitors, and with `shutdown` on every version of Python."""
 
     def __init__(self, maxsize: int) -> None:
         super().__init__(maxsize)
@@ -47,11 +48,11 @@ class FifoOrder(queue.Queue[Any]):
         """`task_done` was called."""
 
     def priorities(self) -> list[Any]:
-        """By what each that is in it is ordered."""
+        """The priority of each item, in order."""
         return [None] * self._qsize()
 
     def shutdown(self, immediate: bool = False) -> None:
-        """Closes the room of those who put, and once it is empty that of those who get."""
+        """Closes the monitor of putters and, once the queue is empty, that of getters."""
         with self.all_tasks_done:
             self.is_shutdown = True
             while immediate and self._qsize():
@@ -75,11 +76,10 @@ class LifoOrder(FifoOrder, queue.LifoQueue[Any]):
 
 
 class InOrder(queue.Queue[Any]):
-    """The smallest first. What is put comes as (priority, item), and is ordered as in the group: by the priority alone,
-    equal ones as they came.
+    """Smallest first. Items are put as (priority, item) and ordered as in the group: by priority alone, ties in arrival
+    order.
 
-    Not a heap: that may compare two for the first time in a `get`, which would have the error of who put them. Here
-    whoever puts has it, and nothing was put.
+    Not a heap, which may first compare two items during a `get` and raise there. Here `put` raises, and puts nothing.
     """
 
     def _init(self, maxsize: int) -> None:  # noqa: ARG002 - the standard library's
@@ -124,7 +124,7 @@ class SmallestFirst(FifoOrder, InOrder):
 
 
 class MonitoredQueue(Monitored):
-    """What private queues have in the place of calls to the group."""
+    """The methods that private queues have in place of calls to the group."""
 
     _local_kind: ClassVar[type[FifoOrder]] = FifoOrder
     _serializer: Any
@@ -229,7 +229,7 @@ class MonitoredQueue(Monitored):
         ordered = zip(items, local.priorities(), strict=True)
         each = [(False, large_items.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
-        for _ in range(-taken):  # said to be done before they are taken out
+        for _ in range(-taken):  # `task_done` was called for items still in the queue
             self._ask("task_done", (token,), CHANGE)
         if 0 < local.maxsize <= len(items):
             self._ask("set_maxsize", (local.maxsize,), CHANGE)
@@ -237,7 +237,7 @@ class MonitoredQueue(Monitored):
             shared.shutdown(self)
 
     def _local_inherited(self, why: object) -> None:
-        """Its items are the parent's, and a queue without them would be another one."""
+        """Makes the child's queue raise: the items stay with the parent, and an empty queue would hide that."""
         self._local = self._local_kind(0)
         told = functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
         for room in self._local_monitors():

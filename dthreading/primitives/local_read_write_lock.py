@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock while local: its holders and its line, in a `Monitor`. Whoever waits when it moves lines up again."""
+"""ReadWriteLock while local: its holders and waiters, in a `Monitor`. After a move the waiters queue again."""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -18,16 +18,16 @@ __all__ = ["LocalReadWriteLock"]
 
 
 class MonitoredReadWriteLock:
-    """By the rules of the group's. Threads are known by their idents."""
+    """Follows the same rules as the replicated lock. Threads are identified by their idents."""
 
     def __init__(self) -> None:
         self._cond = Monitor()
         self.levels: dict[int, tuple[Level, ...]] = {}
         self.line: dict[object, bool] = {}
-        """The calls that wait, in order, and whether to write."""
+        """The waiting calls, in order, each with whether it wants to write."""
 
     def acquire(self, writes: bool, seconds: float | None) -> bool:
-        """One level more for the calling thread."""
+        """Acquires one more level for the calling thread."""
         me, call = _thread.get_ident(), object()
         with self._cond:
             levels = self.levels.get(me, ())
@@ -56,12 +56,12 @@ class MonitoredReadWriteLock:
             self._cond.notify_all()
 
     def release(self, writes: bool) -> None:
-        """One level less."""
+        """Releases one level."""
         me = _thread.get_ident()
         with self._cond:
             _, rest = without_last(self.levels.get(me, ()), writes)
             if self.line:
-                self._cond.notify_all()  # first: an interrupt behind the change must not leave them asleep
+                self._cond.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
             if rest:
                 self.levels[me] = rest
             else:
@@ -110,15 +110,15 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
         return not self._local.levels and not self._local.line
 
     def _local_fill(self) -> None:
-        """Each hold is taken in its thread's name. Nobody else knows the lock there yet."""
+        """Acquires each hold under its thread's token. Nobody else knows the twin yet."""
         for ident, levels in self._local.levels.items():
             thread, granted = token_of(ident), {}
             for writes in sorted({level.writes for level in levels}, reverse=True):
                 granted[writes] = Level(writes, *self._ask("acquire", (False, thread, writes), TRY_ACQUIRE))
             self._proxy_holds.note(thread, tuple(granted[level.writes] for level in levels))
 
-    def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - of a queue
-        """The child may be inside its parent's `with`. The other threads are gone."""
+    def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
+        """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""
         me, levels = _thread.get_ident(), self._local.levels
         self._local = MonitoredReadWriteLock()
         if me in levels:

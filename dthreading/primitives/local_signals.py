@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Semaphore, BoundedSemaphore, Event and Barrier while local: the standard library's, around a `Monitor`."""
 
-# ruff: noqa: ARG002, SLF001 - why a child got another is said of queues; the underscore is for users
+# ruff: noqa: ARG002, SLF001 - only queues use `why`; the underscore is for users
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["LocalBarrier", "LocalBoundedSemaphore", "LocalEvent", "LocalSemaphor
 
 
 def _in_a_room(local: Any, *, lets_go: bool = False) -> Any:
-    """That object of the standard library, which can be moved out of."""
+    """Replaces the condition of a standard library primitive with a `Monitor`."""
     local._cond = Monitor(lets_go=lets_go)
     return local
 
@@ -130,7 +130,7 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
         return bool(self._local._value == self._local._initial_value)
 
     def _local_fill(self) -> None:
-        """Permits that somebody has are taken in the group as well, so that they return with this process."""
+        """Held permits are acquired in the group as well, so that they return when this process ends."""
         local = self._local
         for _ in range(local._initial_value - local._value):
             Semaphore.acquire(self, blocking=False)
@@ -163,7 +163,7 @@ class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSema
 
 
 class MonitoredBarrier(_threading.Barrier):
-    """The standard library's, which can be moved out of."""
+    """`threading.Barrier` with a monitor."""
 
     def __init__(self, parties: int, action: Any) -> None:
         super().__init__(parties, action)
@@ -171,7 +171,7 @@ class MonitoredBarrier(_threading.Barrier):
         self._cond = Monitor(_threading.RLock(), lets_go=True)
 
     def _enter(self) -> None:
-        """Who has waited here for the last phase to drain was not let go: his phase is still to come."""
+        """A thread that waited here for the last phase to drain has not passed yet, so it must follow a move."""
         super()._enter()  # type: ignore[misc]
         self._cond.check()
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SimpleQueue while local. A finalizer or signal handler may put in the middle of any call of it, and in the middle of
-its move, so `put` takes no lock: it looks afterwards whether that was still the right place. `get` takes one, or it
-might get what was put late, ahead of the items that are on their way to the group.
+"""SimpleQueue while local. A finalizer or signal handler may put during any call or move, so `put` takes no lock: it
+checks afterwards whether the queue has moved. `get` takes a lock, or it could return a late item ahead of those that
+are on their way to the group.
 """
 
-# ruff: noqa: TRY301 - whoever leaves the line, for whatever reason, passes on what he was woken for
+# ruff: noqa: TRY301 - a getter that leaves, for whatever reason, passes its wake-up on
 
 from __future__ import annotations
 
@@ -36,32 +36,32 @@ _NOTHING: Final = object()
 
 
 def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
-    """All of them, each in the step that takes it out."""
+    """Moves all items atomically, so that an interrupt loses none."""
     with contextlib.suppress(IndexError):
         in_one_step(repeat(items.popleft), into)
 
 
 class Line:
-    """Items, and those who wait for one. Once closed it stays so: a queue that does not move after all gets another."""
+    """Items and waiting getters. Closing is final: after a failed move the queue gets a new `Line`."""
 
     __slots__ = ("closed", "items", "leaving", "taking", "waiting")
 
     def __init__(self) -> None:
         self.items: deque[Any] = deque()
         self.leaving: list[Any] = []
-        """Those that were taken out to be sent."""
+        """Items that were taken out to be sent to the group."""
         self.waiting: deque[Any] = deque()
         self.taking = _thread.RLock()
         self.closed: Callable[[], Exception] | None = None
-        """What whoever comes hears."""
+        """Once closed, makes the exception that callers get."""
 
     def wake(self) -> None:
-        """Somebody who waits looks again."""
+        """Wakes the first waiter."""
         with contextlib.suppress(IndexError):
             self.waiting.popleft().release()
 
     def close(self, why: Callable[[], Exception]) -> None:
-        """From here on. What somebody is just putting comes in all the same."""
+        """Closes the line and wakes all waiters. A `put` that is under way still appends its item."""
         with self.taking:
             self.closed = why
         while self.waiting:
@@ -80,7 +80,7 @@ class Line:
                         item = _NOTHING
                 if item is not _NOTHING:
                     if self.waiting and self.items:
-                        self.wake()  # who was woken for that one may have come too late, or not have slept yet
+                        self.wake()  # the getter woken for the next item may have timed out, or not slept yet
                     return item
                 if self.closed is not None:
                     moved = self.closed()
@@ -96,11 +96,11 @@ class Line:
         except BaseException:
             self._leave(waiter)
             if self.items:
-                self.wake()  # it may have been woken for what is there, and takes nothing
+                self.wake()  # pass on a wake-up that this getter may have used up
             raise
 
     def _sleep(self, waiter: Any, most_s: float) -> None:
-        """Until something may have come."""
+        """Sleeps until an item may have come."""
         waiter.acquire()
         self.waiting.append(waiter)
         if not self.items and self.closed is None:
@@ -121,7 +121,7 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
         self._local_open(Line())
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
-        # As in the shared one: up to here no object was made that the garbage collector counts.
+        # As in the shared class: nothing so far has allocated an object that could start the garbage collector.
         line = self._local
         line.items.append(item)
         if line.waiting:
@@ -167,7 +167,7 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
         return True
 
     def _local_reopen(self) -> None:
-        """Whoever is on the way to the former line comes here."""
+        """Replaces the closed line. Calls that still find the old one are redirected to the new one."""
         former, line = self._local, Line()
         if former.closed is not None:
             line.items.extend(former.leaving)
@@ -177,7 +177,7 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
 
     def _local_fill(self) -> None:
         line, token, sent = self._local, runtime.thread_token(), 0
-        while line.items:  # and after that nothing is called before it is shared
+        while line.items:  # after the last test nothing is called before the class changes
             pour(line.items, line.leaving)
             items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
             sent += len(items)
@@ -185,18 +185,18 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
     def _local_inherited(self, why: object) -> None:
-        """As with the other queues."""
+        """Makes the child's queue raise, as `MonitoredQueue` does."""
         self._local = Line()
         self._local.close(
             functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
         )
 
 
-# --- Calls that may be under way while it moves. They are no methods: its class may be the shared one by now.
+# --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
 
 
 def _elsewhere(queue: Any, line: Line) -> Any:
-    """Who has the methods to go on with, as that line is closed."""
+    """The object on which to retry a call that found the line closed."""
     assert line.closed is not None
     why = line.closed()
     if not isinstance(why, Moved):
@@ -205,10 +205,10 @@ def _elsewhere(queue: Any, line: Line) -> Any:
 
 
 def _takes_back(queue: Any, line: Line, item: Any) -> bool:
-    """That was just put where nobody may look any more. False: somebody has looked since, or will."""
+    """Takes back an item that was just put into a closed line. False: the move has sent it, or will."""
     with sharing:
         if on_its_way(queue) is not None:
-            return False  # it is this very thread that moves it, and it looks last whether anything has come
+            return False  # this very thread is moving the queue, and checks for late items last
         rest: deque[Any] = deque()
         pour(line.items, rest)
         place = next((place for place, other in enumerate(rest) if other is item), None)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private locks that look shared: those in a module's table (`defaultdict(Lock)`), and those of a module's object. Each
-process has its own, under one name. When two processes do at one time, the second says so.
+"""Warns of private locks that look shared: those in a module's table (`defaultdict(Lock)`) or in a module's object.
+Each process has its own under the same name. When two processes have one at the same time, the second warns.
 
-They find each other without a group, a thread or a file of ours: each has a read lock on one byte of the module's
-source, chosen by that name. Only the first locks that a place in the program makes are looked at.
+The processes find each other without a group, a thread or a file of ours: each takes a read lock on one byte of the
+module's source file, chosen by that name. Only the first few locks of each call site are checked.
 """
 
 import os
@@ -24,17 +24,17 @@ from dthreading.wire.lazy_import import loading
 __all__ = ["Lookalike", "in_table", "look_at"]
 
 CALLS_MAX: Final = 6
-"""How far above the lock its table or its module is looked for."""
+"""How many frames above the constructor the table or module is looked for."""
 
 FILES_MAX: Final = 32
-"""Of so many modules a descriptor is kept."""
+"""The most source files that are kept open."""
 
 _CONSTRUCTORS: Final = frozenset({"__init__", "__new__", "__post_init__", "__attrs_post_init__"})
 _SUBSCRIPTS: Final = frozenset({"BINARY_SUBSCR", "BINARY_OP"})
 
 
 class Lookalike(NamedTuple):
-    """How a module's text comes to the lock, or to its table."""
+    """The dotted name by which a module reaches the lock, or its table."""
 
     module: dict[str, Any]
     dotted: str
@@ -46,14 +46,14 @@ class Lookalike(NamedTuple):
         return f"{place_of(self.module, '').module}.{self.dotted}"
 
     def advice(self, kind: str) -> str:
-        """What to write."""
+        """The call that would share it."""
         if self.is_table:
             return f"{kind}(name=f'{self.name}[{{key}}]') in place of {self.dotted}[key]"
         return f"{kind}(name={self.name!r})"
 
 
 def look_at(frame: FrameType, kind: str) -> bool:
-    """A private `kind` is made there. Whether it looks shared; then it is told of if another process has its like."""
+    """Returns whether the private `kind` made in `frame` looks shared, and warns if another process has one like it."""
     found = in_table(frame) or _of_object(frame)
     if found is not None and _is_second(found):
         logger.warning(
@@ -89,7 +89,7 @@ def in_table(frame: FrameType) -> Lookalike | None:
 def _loaded_in_line(frame: FrameType) -> list[tuple[int, object]]:
     """The variables of the line that runs, and their attributes, each with its offset."""
     with loading():
-        from dis import get_instructions  # noqa: PLC0415 - takes long, and few have tables
+        from dis import get_instructions  # noqa: PLC0415 - slow to import, and few programs have tables
 
     variables = {**frame.f_globals, **frame.f_locals}
     loaded: list[tuple[int, object]] = []
@@ -107,7 +107,7 @@ def _loaded_in_line(frame: FrameType) -> list[tuple[int, object]]:
 
 
 def _of_object(frame: FrameType) -> Lookalike | None:
-    """The global that constructors make the lock for, or functions that return what they have made."""
+    """The module global that the lock ends up in, through constructors and functions that return what they make."""
     dotted = ""
     for calls in range(CALLS_MAX):
         code, call = frame.f_code, bytecode.instruction_at(frame.f_code, frame.f_lasti)
@@ -139,7 +139,7 @@ _sources: Final[dict[str, Descriptor]] = {}
 
 
 def _is_second(found: Lookalike) -> bool:
-    """From here on this process is seen to have it. Whether another one has, and none that runs has said so."""
+    """Marks this process as having the lock. Returns whether another one has too, and no running process has warned."""
     import fcntl  # noqa: PLC0415 - not every system has it
 
     place = place_of(found.module, "")

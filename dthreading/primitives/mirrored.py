@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads all primitives, with all that a call needs, and makes them ready for forks.
+"""Imports all primitives and their local classes, and installs the fork hooks.
 
-The package imports it when the first of them is asked for; so does whatever else makes proxies.
+The package imports this when the first primitive is asked for, and so does any other module that makes proxies.
 """
 
 from dthreading.primitives import (  # noqa: F401 - private objects' classes

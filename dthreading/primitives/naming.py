@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a primitive gets its name. Where that name holds, `projects` says, or the settings where there are any.
+"""How a primitive gets its name. Its namespace comes from the settings, or else from `projects`.
 
 1. `name=` is the name.
 2. Made once at module level or in a class body, and assigned there: `package.module.attribute`. A module's text runs
    once per process, so that place means the same everywhere, as it does for pickled functions. The target is read from
    the bytecode after the call, so no source is needed.
-3. Anywhere else each evaluation makes a new object, as in `threading`: a private one, with a unique name, which other
-   processes reach through a pickled proxy alone. So is a target inside a loop, and one that is evaluated again.
+3. Anywhere else each evaluation makes a new object, as in `threading`: a private one with a unique name, which other
+   processes reach only through a pickled proxy. The same goes for an assignment in a loop, or one that runs again.
 
-Most objects are made in functions, and few of them ever need a name. So of those only the place is kept (`Site`).
+Most objects are made in functions, and few of them ever need a name. So for those only the call `Site` is kept.
 
-Private names are minted from the system's randomness, at once and without I/O: a name that was fetched later would be
-another one on each side of a fork. Nothing here knows what a name is used for.
+Private names come from the system's randomness, without I/O: a name that was fetched later would differ between the two
+sides of a fork.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ _PRIVATE_MARK: Final = "~"
 """Stands between the place where a private object was made, which is for people, and its unique part."""
 
 _CO_OPTIMIZED: Final = 0x1
-"""Of `code.co_flags`: the body of a function. Bodies of modules and classes go without."""
+"""The bit of `code.co_flags` that functions have, and bodies of modules and classes do not."""
 
 
 class Name(NamedTuple):
@@ -45,11 +45,11 @@ class Name(NamedTuple):
     text: str
     lifetime: Lifetime
     complaint: Complaint | None = None
-    """What is still to be said of this private name: see `automatic_names`."""
+    """The warning that is still due for this private name: see `automatic_names`."""
     place: Place | None = None
-    """Of the module that makes the object."""
+    """Where the module is that makes the object."""
     attribute: str = ""
-    """What stands for the object in that module, if it is named after that."""
+    """The attribute of that module after which the object is named, if any."""
 
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
@@ -72,16 +72,17 @@ class Name(NamedTuple):
 
 
 Site: TypeAlias = tuple[dict[str, Any], CodeType, int, str]
-"""The call in a function that has made a private object: module, code and offset; and what `name_at` makes a name of on
-both sides of a fork, if there was one. A plain tuple, which is made at once."""
+"""The call that made a private object: globals, code and offset; and the seed from which `name_at` derives the same
+name on both sides of a fork, if there was one. A plain tuple, which is cheap to make.
+"""
 
 
 def name_at(site: Site, number: int) -> Name:
-    """That of a private object which was made there: another one each time.
+    """A name for a private object that was made at `site`; a new one each time, unless the site has a seed.
 
     Args:
-        site: where.
-        number: what no other object has that was there at the fork.
+        site: the call that made the object.
+        number: unique among the objects that existed at the fork.
 
     """
     module, code, call, seed = site
@@ -96,13 +97,13 @@ _taken: set[str] = set()
 
 
 LOOKS_MAX: Final = 3
-"""So many locks of one place are looked at, whether they seem to be shared: a module makes its own objects first."""
+"""How many locks of one call site are checked by `lookalikes`. Few suffice: a module makes its own objects first."""
 
 PLACES_MAX: Final = 10_000
-"""Kept in mind; a program that compiles text all the time has no end of them."""
+"""The most call sites that are remembered: a program that keeps compiling code has an unbounded number."""
 
 _private: Final[dict[tuple[int, int], CodeType]] = {}
-"""The calls that make private objects, and need no more look. Their code is kept, so that its id stays its own."""
+"""Call sites that are known to make private objects. Their code is kept alive, so that its id is not reused."""
 
 _looks: Final[dict[tuple[int, int], int]] = {}
 
@@ -110,12 +111,12 @@ _LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
 
 
 def private_site(depth: int, kind: str) -> Site | None:
-    """The call that makes an object of one of our own classes, `depth` frames or more above this function's caller, if
-    that is a private one and nothing is to be said of it.
+    """The site of the constructor call, `depth` frames or more above this function's caller, if it makes a private
+    object and no warning is due. For our own classes only.
     """
     try:
         frame = sys._getframe(depth + 1)  # noqa: SLF001 - the only way to see who calls
-    except ValueError:  # nobody: see `name_given`
+    except ValueError:  # no caller: see `name_given`
         return None
     code = frame.f_code
     if code.co_name == "__init__" and frame.f_globals.get("__name__") in _CONSTRUCTING:
@@ -132,7 +133,7 @@ def private_site(depth: int, kind: str) -> Site | None:
 
 
 def _look_at(frame: FrameType, kind: str) -> None:
-    """That call makes a private object whenever it is evaluated."""
+    """Notes that this call site always makes private objects, and checks its first few locks with `lookalikes`."""
     code, place = frame.f_code, (id(frame.f_code), frame.f_lasti)
     if len(_private) + len(_looks) > PLACES_MAX:
         _forget_places()
@@ -140,7 +141,7 @@ def _look_at(frame: FrameType, kind: str) -> None:
     if kind not in _LOCKS or not says_nothing() or is_installed(code.co_filename):
         looks = LOOKS_MAX
     else:
-        with contextlib.suppress(Exception):  # a word of advice is no reason to make no lock
+        with contextlib.suppress(Exception):  # failing to give advice must not keep the lock from being made
             looks = LOOKS_MAX if _lookalikes().look_at(frame, kind) else looks
     if looks >= LOOKS_MAX:
         _private[place] = code
@@ -161,7 +162,7 @@ def _advice_for_table(frame: FrameType, kind: str) -> str:
 
 
 def _forget_places() -> None:
-    """Also in a forked child, which fills its parent's tables with locks of its own."""
+    """Also called in a forked child, which fills the inherited tables with locks of its own."""
     _private.clear()
     _looks.clear()
 
@@ -171,18 +172,18 @@ if hasattr(os, "register_at_fork"):
 
 
 def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
-    """What `name=` says, for `instance`, whose constructor is running.
+    """The name that `name=` gives to `instance`, whose constructor is running.
 
     Args:
         instance: the object under construction.
         given: the name.
         depth: how many frames are between that constructor and this function.
-        alone: whether it is known that no constructor of a subclass has called that one.
+        alone: True if it is known that no subclass's constructor has called that one.
 
     """
     try:
         frame: FrameType | None = sys._getframe(depth + 2)  # noqa: SLF001 - the only way to see who calls
-    except ValueError:  # nobody: the interpreter itself does, in a new thread or at its end
+    except ValueError:  # no caller: the interpreter itself calls, in a new thread or at exit
         frame = None
     if not (alone or frame is None or frame.f_code.co_name != "__init__" or _makes_another(frame, instance)):
         frame = _calling_frame(instance)
@@ -194,7 +195,7 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
 
 _NAMED: Final = Lifetime.NAMED
 _made: Final = tuple.__new__
-"""Of a named tuple, without the function that is its constructor."""
+"""Makes a named tuple without the cost of its Python constructor."""
 
 
 def name_for(instance: object, kind: str) -> Name:
@@ -230,7 +231,7 @@ def name_for(instance: object, kind: str) -> Name:
 
 
 def check(name: object) -> str:
-    """`name` if it can be one.
+    """`name`, if it is a valid one.
 
     Raises:
         TypeError: it is no string.
@@ -245,7 +246,7 @@ def check(name: object) -> str:
         raise ValueError(f"name {name!r} has lone surrogates, so it cannot be sent") from None
     if not 0 < size <= NAME_BYTES_MAX:
         raise ValueError(f"name must have 1 to {NAME_BYTES_MAX} bytes in UTF-8, not {size}")
-    return str.__str__(name)  # of a member of an Enum: its value, as which it compares
+    return str.__str__(name)  # for a member of an Enum: its value, by which it compares
 
 
 def mint(hint: str, unique: str = "") -> str:
@@ -269,7 +270,7 @@ def _calling_frame(instance: object) -> FrameType | None:
     constructs = False
     while frame is not None:
         code = frame.f_code
-        # What is said first is said for nearly all of them. To look at a frame's variables takes a copy of all.
+        # Cheap tests first: they decide nearly every case, and `f_locals` copies all variables.
         if code.co_name == "__init__" and (
             frame.f_globals.get("__name__") in _CONSTRUCTING
             or (code.co_argcount and frame.f_locals.get(code.co_varnames[0]) is instance)
@@ -282,8 +283,8 @@ def _calling_frame(instance: object) -> FrameType | None:
 
 
 def _makes_another(frame: FrameType, instance: object) -> bool:
-    """Whether that `__init__` is no constructor of `instance`, as where `self.lock = Lock(name="orders")` stands. Where
-    this says no, it may be one: whoever has a class of ours has no other constructors than ours.
+    """True if that `__init__` is certainly not a constructor of `instance`, as in `self.lock = Lock(name="orders")`.
+    That is certain when the class's `__init__` is ours and the frame is not.
     """
     constructor = getattr(type(instance).__init__, "__globals__", {})
     return frame.f_globals.get("__name__") not in _CONSTRUCTING and constructor.get("__name__") in _CONSTRUCTING

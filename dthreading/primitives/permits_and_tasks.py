@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this process has taken and not given back where takes have no names: permits of a semaphore, tasks of a queue.
+"""Counts what this process has taken anonymously and not given back: permits of a semaphore, tasks of a queue.
 
-The end of a session gives back what was taken in it. Whoever gives the same back later, in the next session, would give
-what others have by then, for ever one too many. So a release says in which session its permit was taken, as far as is
-known here, and the group decides what that means: LockLost, unless nothing comes back by itself there.
+The end of a session gives back what was taken in it. To give the same back again in the next session would leave one
+permit too many for ever. So a release names the session in which its permit was taken, as far as that is known, and the
+group decides: it raises LockLost, unless the object is a counter, to which nothing returns by itself.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ if TYPE_CHECKING:
 __all__ = ["PARENTS", "Giving", "Taken", "Taking"]
 
 PARENTS: Final = 2**63 - 1
-"""A session that there never is. What a forked child gives that its parent has taken is said to come from there: so the
-group refuses it, unless things are counted and nothing comes back by itself."""
+"""An id that no session has. A forked child names it when it releases what its parent took, so the group refuses the
+release unless the object is a counter.
+"""
 
 
 class _Counts(dict[int, int]):
-    """By session. Unlike a plain dict, it can be referred to weakly."""
+    """Counts by session. Unlike a plain dict, it can be referred to weakly."""
 
 
 class _Own(threading.local):
-    """What each thread has of its own; it ends with the thread. Others find it in `everybody`, by its number."""
+    """One thread's counts, which end with the thread. Other threads find them in `everybody`, by its number."""
 
     def __init__(self, everybody: weakref.WeakValueDictionary[int, _Counts]) -> None:
         self.counts = everybody[thread_token()] = _Counts()
@@ -44,8 +45,8 @@ class _Own(threading.local):
 
 
 class Taken(KeepableRecord):
-    """How many were taken in which session. Any thread may give back what another took, so this is a count, and may err
-    where threads do that.
+    """How many were taken in which session. A thread may give back what another took, and then the counts by thread are
+    inexact.
     """
 
     __slots__ = ("_counts", "_everybody", "_handed", "_inherited", "_is_disowned", "_own", "_updating")
@@ -58,7 +59,7 @@ class Taken(KeepableRecord):
         self._inherited = self._is_disowned = False
         self._updating = _thread.RLock()  # also for a finalizer that takes or gives in the middle of it
         self._handed: deque[tuple[int, int]] = deque()
-        """(thread, session) of each permit that was held when a keeping ended, until it is counted."""
+        """(thread, session) of each permit that was held when keeping ended, and is not counted yet."""
 
     def note(self, session: int, n: int = 1) -> None:
         """The calling thread has taken `n` in that session."""
@@ -85,7 +86,7 @@ class Taken(KeepableRecord):
             outliving.add(self)
 
     def has_own(self) -> bool:
-        """Whether the calling thread has something of the group, lost or not."""
+        """Whether the calling thread has anything on record, lost or not."""
         return bool(self._own.counts and self._counts)
 
     @property
@@ -94,7 +95,7 @@ class Taken(KeepableRecord):
         return self._own.givings
 
     def forget(self, session: int) -> None:
-        """One that the calling thread was given in that session was lost before it could be used."""
+        """Uncounts one that the calling thread was granted in that session, and lost before it could use it."""
         with self._updating:
             self._count_handed()
             for counts in (self._counts, self._own.counts):
@@ -108,8 +109,8 @@ class Taken(KeepableRecord):
                 outliving.add(self)
 
     def given_back(self, n: int) -> dict[int, int]:
-        """How many of the next `n` were taken in which session: this thread's latest, then whoever's earliest, which
-        are those that may be lost. 0 stands for what was not taken here. They are off the record then.
+        """Removes `n` from the record, and returns how many came from each session. This thread's latest go first, then
+        anybody's earliest, which may be lost. Session 0 stands for those that were not taken in this process.
         """
         given: dict[int, int] = {}
         self._own.givings += 1
@@ -131,8 +132,8 @@ class Taken(KeepableRecord):
         return given
 
     def disown(self) -> None:
-        """What the calling thread has taken may be anybody's: it has moved a private object to the group. That stays on
-        its record, since a child of its own may come to release it.
+        """Marks the owners as unknown: the calling thread took these for all threads, to move a private object to the
+        group. They stay on its record, since a child that it forks may release them.
         """
         self._is_disowned = True
 
@@ -140,13 +141,13 @@ class Taken(KeepableRecord):
         return session in self._counts or any(session == other for _, other in list(self._handed))
 
     def takers(self, session: int) -> dict[int, int]:
-        if self._handed and self._updating.acquire(blocking=False):  # else whoever has it is about to count them
+        if self._handed and self._updating.acquire(blocking=False):  # else the mutex's holder is about to count them
             try:
                 self._count_handed()
             finally:
                 self._updating.release()
         takers = {token: count for token, counts in list(self._everybody.items()) if (count := counts.get(session))}
-        # They add up to more once a thread has given back what another took: then nobody knows whose the rest are.
+        # Once a thread has given back what another took, the sum is too large and the owners are unknown.
         return takers if sum(takers.values()) <= self._counts.get(session, 0) and not self._is_disowned else {}
 
     def forget_all(self) -> None:
@@ -157,13 +158,13 @@ class Taken(KeepableRecord):
 
     @property
     def unwound(self) -> bool:
-        """Whether this process may come to its parent's `finally: release()`: it goes on with the stack of a thread
-        that had taken some. What `multiprocessing` starts has a stack of its own, and means what it gives.
+        """Whether this process may reach its parent's `finally: release()`, because it was forked by a thread that had
+        taken some. A child of `multiprocessing` never returns into that stack, so its releases are deliberate.
         """
         return self._inherited and _parent_process() is _parents[-1]
 
     def leave_to_parent(self, forker: int) -> None:
-        del forker  # what each thread has of its own tells more: see `_Own`
+        del forker  # the thread's own counts say more: see `_Own`
         self.stop_keeping()
         self._count_handed()
         self._inherited = self.unwound or not self._counts.keys().isdisjoint(self._own.counts)
@@ -190,15 +191,16 @@ class Taking(Proxy):
         self._proxy_taken = record_of(Taken, self._proxy_target)
 
     def _proxy_giving(self, n: int) -> Giving:
-        """`n` are about to be given back."""
+        """The context in which `n` are given back."""
         if not self._proxy_settled:
             self._proxy_settle()
         return Giving(self._proxy_taken, n)
 
 
 class Giving:
-    """Who gives back does so in here, part by part: no deeper in calls than who takes, or a recursion that ends between
-    the two would leave something taken. What could not be said stays on record: whoever tries again means the same.
+    """Wraps a release, which is sent part by part. Parts that fail go back on record, so a retry means the same ones.
+    It is a context manager so that a release needs no deeper stack than an acquire: a RecursionError in between would
+    leak a permit.
     """
 
     __slots__ = ("_taken", "parts")
@@ -207,9 +209,9 @@ class Giving:
         self._taken = taken
         given = taken.given_back(n)
         if len(given) > 1 and (unknown := given.pop(0, 0)):
-            given[max(given)] += unknown  # in one piece: more than a bounded semaphore takes is refused, and none given
+            given[max(given)] += unknown  # one call, so that a bounded semaphore refuses all or none
         self.parts = deque(sorted(given.items(), reverse=True))
-        """(session, how many), 0 for those that were not taken here. What may be lost, and raises, comes last."""
+        """(session, count); session 0 for those not taken here. Those that may be lost, and so raise, come last."""
 
     def __enter__(self) -> deque[tuple[int, int]]:
         return self.parts
@@ -223,11 +225,13 @@ class Giving:
 
 
 _parents: Final[list[object]] = []
-"""What that was at each fork between this process and the one that imported this module."""
+"""`_parent_process()` at each fork between the process that imported this module and this one."""
 
 
 def _parent_process() -> object:
-    """What `multiprocessing` takes for the parent of this process: another one once a child of it is at its work."""
+    """The parent of this process according to `multiprocessing`. It changes when a child of that package
+    starts work.
+    """
     process = sys.modules.get("multiprocessing.process")
     return None if process is None else process.parent_process()
 

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`Lock("orders")`: what people write first. The standard library has another argument in that place, or none, so a
-name is given by keyword; and whoever did not know that is told so.
+"""A helpful error for `Lock("orders")`. The standard library has another argument in that place, or none, so a name
+must be given by keyword.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Init = TypeVar("Init", bound=Callable[..., None])
 
 
 def named_by_keyword(init: Init) -> Init:
-    """An `__init__` that has `name=`, and whose first argument is never a string."""
+    """Decorates an `__init__` that has `name=` and never takes a string as its first argument."""
 
     @functools.wraps(init)
     def __init__(self: object, *arguments: Any, **named: Any) -> None:  # noqa: N807 - `naming` looks for constructors
@@ -27,7 +27,7 @@ def named_by_keyword(init: Init) -> Init:
 
 
 def not_taken(instance: object, given: Any) -> TypeError:
-    """What to raise where nothing but a name is taken, and something else was `given`."""
+    """The error for a positional argument to a class that takes nothing but `name=`."""
     cls = type(instance)
     if isinstance(given, str):
         return TypeError(_instead(cls.__name__, cls.__init__, given))
@@ -35,8 +35,8 @@ def not_taken(instance: object, given: Any) -> TypeError:
 
 
 def _instead(kind: str, init: Callable[..., None], given: str) -> str:
-    """What to write."""
-    import inspect  # noqa: PLC0415 - takes long, and only those who hear of a mistake need it
+    """The message that shows the right call."""
+    import inspect  # noqa: PLC0415 - slow to import, and needed only for this error
 
     _, first, *others = inspect.signature(init).parameters.values()
     if first.kind is first.VAR_POSITIONAL:

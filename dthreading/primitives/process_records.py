@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this process knows of an object, by whichever proxy: one record of each kind. A forked child begins it anew."""
+"""What this process knows of an object, shared by all its proxies: one record of each kind. A fork resets it."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ if TYPE_CHECKING:
 __all__ = ["USES", "KeepableRecord", "Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
 
 USES: Final = 50
-"""After so many in a row the process asks to keep a lock or semaphore. Fewer are not worth it."""
+"""After this many consecutive grants the process asks to keep a lock or semaphore. Fewer are not worth it."""
 
 
 class Record:
-    """That of one object. It ends with the last proxy, unless a new one may come and it is in use, or was lately.
+    """The record of one object. It ends with the last proxy, unless the object is named and is in use or was used
+    recently.
 
     Args:
-        outlives_proxies: whether one may.
+        outlives_proxies: whether a new proxy of the object may be made after the last one has gone.
 
     """
 
@@ -39,53 +40,53 @@ class Record:
         self._outlives_proxies = outlives_proxies
 
     def has(self, session: int) -> bool:
-        """Whether what stands in it may have been given to this session."""
+        """Whether anything on record may have been granted to this session."""
         del session
         return True
 
     def takers(self, session: int) -> dict[int, int]:
-        """By thread, how many it has taken in that session; nobody where that is not known. It never waits."""
+        """How many each thread has taken in that session; empty if that is unknown. Never waits."""
         del session
         return {}
 
     def forget_all(self) -> None:
-        """Nothing stands in it any more."""
+        """Empties the record."""
         raise NotImplementedError
 
     def stop_keeping(self) -> None:
-        """If this process keeps the object, it goes back to the group."""
+        """Gives the object back to the group, if this process keeps it."""
 
     def leave_to_parent(self, forker: int) -> None:
-        """In a forked child, which has nothing. `forker`: the thread that it goes on with, as the parent knows it."""
+        """Called in a forked child, which holds nothing. `forker`: the parent's number for the thread that forked."""
         raise NotImplementedError
 
 
 class KeepableRecord(Record):
-    """That of a lock or semaphore, which the process may keep: see `kept_locks`."""
+    """The record of a lock or semaphore, which the process may keep: see `kept_locks`."""
 
     __slots__ = ("counted_since", "local", "uses_left", "uses_needed")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.local: Any = None
-        """The `Kept`, while this process keeps it. Who holds it there comes on record when that closes."""
+        """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes."""
         self.uses_needed, self.uses_left = USES, 1
         self.counted_since = float("-inf")
 
     def count_use(self) -> bool:
-        """The group has granted it once more. Whether that was the last of the uses that it needs."""
+        """Counts a grant by the group. Returns whether there have been enough to ask to keep the object."""
         if self._outlives_proxies:
             _recent.append(self)
         self.uses_left -= 1
         return self.uses_left <= 0
 
     def count_anew(self) -> None:
-        """The uses so far are no reason to keep it."""
+        """Restarts the count of uses."""
         self.uses_left = self.uses_needed
 
     def note_once(self, holds: Iterator[Any]) -> None:
-        """Threads have been granted these. Several may say so of the same: it is one step, so that none notes what is
-        released by then. It never waits.
+        """Records these holds. Several threads may pass the same iterator: it is consumed atomically, so none of them
+        records a hold that has been released meanwhile. Never waits.
         """
         raise NotImplementedError
 
@@ -98,13 +99,13 @@ class KeepableRecord(Record):
 R = TypeVar("R", bound=Record)
 
 outliving: Final[set[Record]] = set()
-"""Keeps those in which something stands, and to which a new proxy may come."""
+"""Strong references to the non-empty records of objects that may get a new proxy."""
 
 RECENT_MAX: Final = 200
-"""The records of so many of the last grants stay, at a few hundred bytes to a kilobyte each."""
+"""The records of this many recent grants stay alive, at a few hundred bytes to a kilobyte each."""
 
 _recent: Final[deque[Record]] = deque(maxlen=RECENT_MAX)
-"""So that uses are counted also where each makes its own proxy: `with Lock(name="orders")`."""
+"""Keeps the count of uses where each use makes its own proxy: `with Lock(name="orders")`."""
 
 holders.append(lambda session: any(record.has(session) for record in list(outliving)))
 
@@ -113,7 +114,7 @@ _knowing: Final = _thread.RLock()  # a finalizer or signal handler may use an ob
 
 
 def record_of(kind: type[R], target: Target) -> R:
-    """The one of that kind for this object."""
+    """The object's record of that kind, made if there is none."""
     place = kind, target.namespace, target.name
     with _knowing:
         known = _known.get(place)
@@ -138,13 +139,13 @@ def is_own(session: int) -> bool:
 
 
 def forget_all() -> None:
-    """The process has nothing: its group has gone."""
+    """Empties all records, because the group has gone."""
     for record in list(_known.values()):
         record.forget_all()
 
 
 def stop_keeping() -> None:
-    """All that this process keeps goes back."""
+    """Gives back all locks and semaphores that this process keeps."""
     for record in list(_known.values()):
         record.stop_keeping()
 

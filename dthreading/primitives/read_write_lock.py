@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """ReadWriteLock, and its two sides, each of which is used like an RLock.
 
-The group knows one hold for each side that a thread has. How deep the thread is in it, only its process knows.
+The group knows one hold for each side that a thread has. Only the process knows the depth of recursion.
 """
 
 # ruff: noqa: SLF001 - a lock and its sides know each other; the underscore is for users
@@ -26,7 +26,7 @@ _TOO_OLD: Final = "the group has this kind once all its replicas are of version 
 
 
 class Level(NamedTuple):
-    """One acquire that was not released yet. Those of one side of one thread are equal."""
+    """One acquire that was not released yet. A thread's levels of the same side are equal."""
 
     writes: bool
     fence: int = 0
@@ -48,7 +48,7 @@ def without_last(levels: tuple[Level, ...], writes: bool) -> tuple[Level, tuple[
 
 
 class Levels(Record):
-    """Those of one lock in this process."""
+    """The levels of one lock in this process."""
 
     __slots__ = ("by_thread", "unwound")
 
@@ -57,10 +57,12 @@ class Levels(Record):
         self.by_thread: dict[int, tuple[Level, ...]] = {}
         """Outermost first. Each thread replaces its own, and no other."""
         self.unwound = False
-        """The thread that forked this process held it, and may come to its parent's release."""
+        """Whether the thread that forked this process held the lock, so that this one may reach its
+        parent's release.
+        """
 
     def note(self, thread: int, levels: tuple[Level, ...]) -> None:
-        """They are that thread's from now on."""
+        """Replaces that thread's levels."""
         if levels:
             self.by_thread[thread] = levels
         else:
@@ -157,8 +159,8 @@ class Side(WithBlock):
 class ReadWriteLock(Proxy):
     """Many readers or one writer, among all processes that use the group: `with lock.reader:`, `with lock.writer:`.
 
-    All are served in the order of their coming, so a writer that waits keeps later readers out. A thread may take again
-    what it holds, and the reader under the writer. It may not take the writer under the reader.
+    Callers are served in arrival order, so a waiting writer keeps later readers out. A thread may acquire again what it
+    holds, and the reader while it holds the writer, but not the writer while it holds only the reader.
 
     Args:
         name: as for `Lock`.
@@ -192,11 +194,11 @@ class ReadWriteLock(Proxy):
     # --- what its sides ask
 
     def _levels(self) -> tuple[Level, ...]:
-        """Of the calling thread."""
+        """The calling thread's levels."""
         return self._levels_of(runtime.thread_token())
 
     def _acquire(self, writes: bool, seconds: float | None) -> bool:
-        """Whatever was granted is among the thread's levels, also when this raises."""
+        """Acquires one level. A grant is recorded even if this raises."""
         thread, answer = runtime.thread_token(), None
         question = self._enter(thread, writes, waits=seconds != 0)
         if question is None:
@@ -228,7 +230,9 @@ class ReadWriteLock(Proxy):
             raise
 
     def _finish_release(self, thread: int, level: Level, rest: tuple[Level, ...]) -> None:
-        """As a Lock's. To end a hold twice does no harm, so it is said until it is answered, for one lease at most."""
+        """Completes an interrupted release, as for a Lock. Releasing twice is harmless, so it retries for up to one
+        lease.
+        """
         until = 0.0
         for _ in range(STRIKES_MAX):
             try:
@@ -239,7 +243,7 @@ class ReadWriteLock(Proxy):
                 return
             except DThreadingError:  # the hold has ended, or its session has
                 return
-            except BaseException:  # noqa: BLE001 - whatever strikes here, the first one is raised in the end
+            except BaseException:  # noqa: BLE001 - the caller raises the first interrupt
                 if until and monotonic() >= until:
                     break
         logger.warning("%r may still be held after an interrupted release", self._proxy_target)
@@ -260,7 +264,7 @@ class ReadWriteLock(Proxy):
         return self._proxy_holds.by_thread.get(thread, ())
 
     def _enter(self, thread: int, writes: bool, *, waits: bool) -> Question | None:
-        """What to ask the group. None: it has that side already, and is one level deeper now."""
+        """The question for the group. None: the thread holds that side already, and is now one level deeper."""
         levels = self._levels_of(thread)
         if levels:
             self._check_valid(levels[0])
@@ -274,7 +278,7 @@ class ReadWriteLock(Proxy):
         return Question(self._proxy_target, "acquire", (waits, thread, writes), policy, (), within)
 
     def _note(self, thread: int, writes: bool, answer: Answer) -> bool:
-        """Whether that is a grant, which is on record then: once, however often this is called."""
+        """Returns whether the answer is a grant, and if so records it. Idempotent."""
         levels, level = self._levels_of(thread), Level(writes, *answer)
         if answer.value is not False and level not in levels:
             self._proxy_holds.note(thread, (*levels, level))
@@ -302,13 +306,13 @@ class ReadWriteLock(Proxy):
             raise
 
     def _explain(self, error: TypeError) -> None:
-        """Older replicas refuse it in words that do not say what to do."""
+        """Replaces the refusal of older replicas with an error that says what to do."""
         if "no kind of object" in str(error):
             raise TypeError(f"{self._proxy_target}: {_TOO_OLD}") from None
 
     def __repr__(self) -> str:
         try:
             readers, writers = self._state()
-        except Exception:  # noqa: BLE001 - whatever is wrong will be said to whoever uses it
+        except Exception:  # noqa: BLE001 - repr must not fail; the error comes again at the next use
             return self._proxy_repr("unknown")
         return self._proxy_repr(f"readers={readers} writers={writers}")

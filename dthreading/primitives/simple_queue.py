@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 def read_item(queue: Proxy, body: bytes, serializer: Serializer | None) -> Any:
-    """The item that was taken out of `queue`. Whatever is wrong with it, its bytes are not lost."""
+    """Decodes an item that was taken from `queue`. If that fails, the error carries its bytes."""
     try:
         return decode_item(body, serializer)
     except Exception as error:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sizes and counts as users compute them: `4 / 2` is a float, and the standard library takes it. The group counts."""
+"""Converts sizes and counts to ints for the group. The standard library also takes floats, such as `4 / 2`."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Final
 __all__ = ["UNLIMITED", "places", "whole"]
 
 UNLIMITED: Final = 1 << 53
-"""What stands for infinity where things are counted: nobody takes so many, and a float still knows each of them."""
+"""Stands for infinity in counts: never reached, and still exact as a float."""
 
 
 def whole(number: float) -> int:
     """A number of things: 2.0 is 2, and infinity UNLIMITED.
 
     Raises:
-        TypeError: half a thing is none.
+        TypeError: it is not a whole number.
 
     """
     try:
@@ -31,7 +31,7 @@ def whole(number: float) -> int:
 
 
 def places(maxsize: float) -> int:
-    """The size of a queue that is full as soon as it has `maxsize` items or more: 2.5 are 3. Infinity is no limit.
+    """`maxsize` as an int, rounded up: 2.5 is 3. Infinity becomes 0, which means no limit.
 
     Raises:
         TypeError: it is no number.

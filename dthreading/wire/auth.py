@@ -7,18 +7,17 @@
     Proof(MAC("connector", a, b, binding)) ->
                                     <-     Welcome | Rejected
 
-Both prove that they know the secret and neither sends it; the acceptor proves first, so a client gives nothing to a
-stranger who took its server's port. The *binding* is what each end sees of the connection and a relay between them
-cannot make the same for both: the certificate that the acceptor showed or, where nothing is encrypted, the address that
-was dialed. So whoever takes the port of a replica that is down, and passes the handshake on to one that lives, is found
-out. On a Unix socket in a folder that only its user can enter the kernel has checked already, and both sides pass no
-keys.
+Both prove that they know the secret and neither sends it. The acceptor proves first, so a client gives nothing to a
+stranger on its server's port. The *binding* is a property of the connection that a relay cannot make the same for both
+ends: the certificate that the acceptor showed or, without encryption, the address that was dialed. This exposes a relay
+that takes the port of a stopped replica and passes the handshake on to a live one. On a Unix socket in a folder that
+only its user can enter, the kernel has checked already, and neither side uses a key.
 
-Who has a grant instead of the secret says Claim instead of Hello, with its text, and proves that he knows its key. He
-wants to see the certificate that it names, so he always encrypts.
+A connector with a grant instead of the secret sends Claim, with the grant's text, instead of Hello, and proves that it
+knows the grant's key. It has to see the certificate that the grant names, so it always encrypts.
 
-Version 0.1.0 knows no binding. A Hello tells whether its sender does by the first bytes of its nonce, which are part of
-what is proved, so nobody in between can take that away.
+Version 0.1.0 knows no binding. Newer connectors mark the first bytes of their nonce, which the proof covers, so a relay
+cannot force a downgrade.
 """
 
 import hashlib
@@ -61,19 +60,17 @@ __all__ = [
 NONCE_BYTES: Final = 16
 
 BINDS: Final = b"binds\0"
-"""How the nonce of a connector begins that knows bindings. A random one begins so once in 10**14 times."""
+"""The prefix of the nonce of a connector that knows bindings. A random nonce has it once in 10**14 times."""
 
 NEWER: Final = b"newer\0"
-"""The same where it has no secret to prove: on the embedded group's socket, or with a certificate."""
+"""The prefix if the connector has no secret to prove: on the embedded group's socket, or with a certificate."""
 
 ENCRYPT: Final = "encrypt"
 """The code of a refusal that asks for an encrypted connection."""
 
 
 class Relayed(NotAuthenticated):
-    """The other end knows the secret, and something stands between it and us; or it takes encrypted connections only.
-    Encrypted, what stands there may pass everything on, since it can read nothing.
-    """
+    """The other end knows the secret, but a relay stands in between, or it accepts only encrypted connections."""
 
 
 class Binding(NamedTuple):
@@ -84,7 +81,7 @@ class Binding(NamedTuple):
     local: bool = True
     """Whether it stays on this machine."""
     certified: bool = False
-    """Whether the other end has shown who it is already, by a certificate that was checked."""
+    """Whether the other end is already authenticated by a verified certificate."""
 
     @classmethod
     def to_certificate(cls, certificate: bytes, *, certified: bool = False) -> Self:
@@ -99,10 +96,10 @@ class Binding(NamedTuple):
 
 
 UNIX: Final = Binding("")
-"""A Unix socket: no relay gets there."""
+"""A Unix socket, which no relay can reach."""
 
 ANOTHERS: Final = Binding("", local=False)
-"""One that another user listens on, so he has to prove himself."""
+"""A Unix socket that another user listens on: the listener has to prove itself."""
 
 
 def is_loopback(host: str) -> bool:
@@ -111,7 +108,9 @@ def is_loopback(host: str) -> bool:
 
 
 def refusal(rejected: Rejected, name: str) -> DThreadingError:
-    """The error that the server `name` refuses us with; one of the standard library's is none that it may choose."""
+    """The exception for a refusal by the server `name`. A server may choose among our errors, not the standard
+    library's.
+    """
     if rejected.code == ENCRYPT:
         return Relayed(f"{name}: {rejected.reason}")
     error = from_wire(rejected.code, f"{name}: {rejected.reason}")
@@ -119,13 +118,13 @@ def refusal(rejected: Rejected, name: str) -> DThreadingError:
 
 
 def _mac(key: bytes, *fields: bytes) -> bytes:
-    """Each field with its length before it, so that no two rows of them are one text."""
+    """Each field is prefixed with its length, so that different lists of fields never give the same text."""
     text = b"dthreading 2" + b"".join(len(field).to_bytes(4, "big") + field for field in fields)
     return hmac.digest(key, text, "sha256")
 
 
 def _unbound_mac(secret: bytes | None, side: bytes, role: int, connector_nonce: bytes, acceptor_nonce: bytes) -> bytes:
-    """Version 0.1.0's."""
+    """The MAC of version 0.1.0, which has no binding."""
     if secret is None:
         return b""
     text = b"\0".join((b"dthreading 1", side, b"%d" % role, connector_nonce, acceptor_nonce))
@@ -148,7 +147,7 @@ class Connector:
         self._nonce = (NEWER if key is None else BINDS) + nonce[len(BINDS) :]
         self._binding = UNIX
         self.satisfied = False
-        """Whether the acceptor has proved itself: whatever else it says before that is not to be believed."""
+        """Whether the acceptor has proved itself. Nothing else that it says is trusted before that."""
 
     def hello(self, binding: Binding) -> Hello | Claim:
         """The first frame, once there is a connection.
@@ -190,7 +189,7 @@ class Connector:
 
     @staticmethod
     def parting(error: NotAuthenticated) -> Rejected:
-        """What to tell the acceptor that `challenged` has not believed, for its log."""
+        """The message for the log of an acceptor whose challenge was not accepted."""
         return Rejected(ENCRYPT if isinstance(error, Relayed) else "not_authenticated", "")
 
     def _bound(self, challenge: BoundChallenge) -> bytes | None:
@@ -210,7 +209,9 @@ class Connector:
         return _mac(secret, b"connector", *fields)
 
     def _unbound(self, challenge: Challenge) -> bytes | None:
-        """Version 0.1.0 answers so, which neither encrypts nor leaves its machine; or nothing is left to prove."""
+        """Answers a challenge without binding: that of version 0.1.0 on loopback, or one where nothing is left to
+        prove.
+        """
         binding = self._binding
         if binding == UNIX and not challenge.proof:
             return b""
@@ -257,17 +258,17 @@ class Acceptor:
         self._expected: dict[bytes, Key | None] = {}
         """The proofs that would do, each with the key that it proves."""
         self._role: Role | None = None
-        """The one that the connector asks for, once it was greeted."""
+        """The role that the connector asked for in its Hello."""
         self.role: Role | None = None
         """The connector's role, once it is authenticated."""
         self.key: Key | None = None
-        """The secret that it has proved to know then, or that its grant is made of; None where nothing is asked for."""
+        """The secret that the connector has proved, or that its grant derives from; None if no proof is required."""
         self.grant: Grant | None = None
-        """What it has, if that is not the secret itself."""
+        """The connector's grant, if it has one instead of the secret."""
         self.is_old = False
-        """Whether the connector is of version 0.1.0, and knows none of the words that came later."""
+        """Whether the connector is of version 0.1.0, and knows none of the later messages."""
         self.is_unbound = False
-        """Whether it knows no binding, though there is one."""
+        """Whether it used the handshake without binding, although the connection has one."""
 
     def step(self, message: object) -> Challenge | BoundChallenge | Rejected | None:
         """One handshake frame; None means that the connector is authenticated: answer with Welcome.
@@ -313,7 +314,7 @@ class Acceptor:
         return self._challenge(hello, proves) if binds else self._challenge_unbound(hello, self._keys)
 
     def _challenge(self, hello: Hello | Claim, proves: list[tuple[bytes, Key]]) -> BoundChallenge:
-        """`proves`: what the connector may know, each with the secret that it shows."""
+        """`proves`: each key that the connector may know, with the secret that it derives from."""
         fields = (b"%d" % hello.role, hello.nonce, self._nonce, self._binding.text.encode())
         self._expected = {_mac(known, b"connector", *fields): key for known, key in proves}
         return BoundChallenge(
@@ -351,7 +352,7 @@ class Acceptor:
         return Rejected("not_authenticated", "this server's secret is another than the client's")
 
     def _objection(self, role: Role) -> str:
-        """Why the connector, who has proved who he is, is not let in all the same; "" if he is."""
+        """Why the authenticated connector is refused all the same; "" if it is admitted."""
         grant = self.grant
         if grant is not None:
             assert self._keys is not None

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a backup of a group is, as a file: who has written it, its state, and a checksum of it all.
+"""The file format of a backup: the state of a group, its id, and a checksum.
 
     "dthreading backup 1", end of line | state | group, time | length of these | checksum of all before it
 
-The state is a snapshot, opaque here. Whoever writes the file checks what came, and whoever restores it what he read.
+The state is a snapshot, opaque here. The checksum is verified when the file is written and when it is restored.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _HEAD: Final = _KIND + b"1\n"
 _LENGTH_BYTES: Final = 4
 CHECKSUM_BYTES: Final = 32
 PART_BYTES: Final = 1024 * 1024
-"""So much is read at once, or sent in one answer: a sixteenth of the largest frame."""
+"""The size of one read, or of one answer: a sixteenth of the largest frame."""
 
 
 class BackupChecker:
-    """Sees a backup pass, however it is cut into parts."""
+    """Verifies the checksum of a backup that arrives in parts of any size."""
 
     def __init__(self) -> None:
         self._sum = hashlib.blake2b(digest_size=CHECKSUM_BYTES)
@@ -36,7 +36,7 @@ class BackupChecker:
         self.size = 0
 
     def saw(self, part: bytes) -> None:
-        """The next bytes of it."""
+        """Takes the next bytes."""
         self.size += len(part)
         self._last += part
         self._sum.update(self._last[:-CHECKSUM_BYTES])
@@ -44,7 +44,7 @@ class BackupChecker:
 
     @property
     def is_whole(self) -> bool:
-        """Whether this was all of it, and is as it was written."""
+        """Whether the bytes so far are a complete, undamaged backup."""
         return self._sum.digest() == self._last
 
 
@@ -63,17 +63,17 @@ def sealed(state: Iterable[bytes], group: str, time_s: int) -> Iterator[bytes]:
 
 
 class Backup(NamedTuple):
-    """A file that was read through, and is whole."""
+    """A backup file whose checksum was verified."""
 
     path: Path
     size: int
-    """Of the state."""
+    """The size of the state."""
     group: str
     time_s: int
 
     @classmethod
     def open(cls, path: Path) -> Backup:
-        """Reads all of it.
+        """Reads and verifies the whole file.
 
         Raises:
             OSError: it cannot be read.
@@ -99,7 +99,7 @@ class Backup(NamedTuple):
         return cls(path, end - length - len(_HEAD), group, time_s)
 
     def state(self) -> Iterator[bytes]:
-        """What `sealed` was given, cut in another way."""
+        """The state that `sealed` was given, in parts of `PART_BYTES`."""
         left = self.size
         with self.path.open("rb") as file:
             file.seek(len(_HEAD))

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The certificate that all replicas of a group show, made of its secret: nothing has to be issued, copied or renewed.
+"""The certificate that all replicas of a group show, derived from its secret: nothing has to be issued or renewed.
 
-It proves nothing by itself, and need not: the handshake inside the connection does (see `auth`), and names it. Who
-wants to make one needs the package `cryptography`; who only connects does not.
+It proves nothing by itself: the handshake inside the connection does, and is bound to it (see `auth`). Making it needs
+the package `cryptography`; connecting does not.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ __all__ = ["NEEDED", "make_certificate"]
 
 BEGINS: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ENDS: Final = dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
-"""What the standard for certificates says where there is no end."""
+"""The X.509 convention for a certificate that never expires."""
 
 NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install 'dthreading[server]'"
 

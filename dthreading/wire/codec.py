@@ -37,14 +37,15 @@ __all__ = [
 _BIG_INT: Final = 1
 
 _SUM_BYTES: Final = 8
-"""By how much an int of ours may be longer than any that a client sent: replicas add them up (semaphores do)."""
+"""How much longer an int of ours may be than a client's largest, since replicas add them up (semaphores do)."""
 
 _AROUND: Final = 64
-"""So many elements more than a frame a record of ours may have: what stood in a client's call, and what we put around
-it. A snapshot with a record that cannot be read back would keep every replica from starting."""
+"""How many more elements a record of ours may have than a frame, since it wraps a client's call. A snapshot with a
+record that cannot be read back would keep every replica from starting.
+"""
 
 _KEPT_BYTES: Final = 64 * 1024
-"""A packer keeps room for the largest that it has packed; above this it is given up."""
+"""A packer keeps a buffer for the largest value that it has packed; above this size it is discarded."""
 
 M = TypeVar("M", bound=tuple[Any, ...])
 
@@ -66,9 +67,8 @@ def _pack_other_of_caller(value: object) -> ExtType:
 
 
 def packing(pack_other: Callable[[object], ExtType], surrogates: str = "strict") -> Callable[[object], bytes]:
-    """A `packb` that makes no packer for each value. A packer is used by one call at a time: two threads, or a call and
-    a finalizer that runs inside it, would write into the same buffer. So it is taken out of the row while it is used,
-    which is one step, and one that was interrupted by an error is not put back.
+    """A `packb` that reuses packers. Two threads, or a call and a finalizer inside it, must not share a packer's
+    buffer. So each call atomically takes one from a pool, and does not return it after an error.
     """
     idle: deque[Callable[[object], bytes]] = deque()
     take, give = idle.pop, idle.append
@@ -90,7 +90,7 @@ pack: Final = packing(_pack_other)
 """Plain values (None, bool, int, float, str, bytes, and tuples, lists, dicts of them) as msgpack."""
 
 pack_state: Final = packing(_pack_other, "surrogatepass")
-"""The same for what stays on the replicas: a user's class may keep text that is no Unicode, and could not be sent."""
+"""The same for data that stays on the replicas: a user's class may keep strings with lone surrogates."""
 
 pack_call: Final = packing(_pack_other_of_caller)
 """The same for what a caller hands us. Raises LimitExceeded for an int that no replica would take."""
@@ -147,7 +147,7 @@ def _unpack(
             unicode_errors=surrogates,
         )
     except MemoryError:
-        raise  # says nothing about the bytes, and a replica that took it for their fault would differ from the others
+        raise  # not the bytes' fault; a replica that rejected them for it would diverge from the others
     except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
         raise ProtocolError(f"not a msgpack value: {type(error).__name__}") from None
 
@@ -220,7 +220,7 @@ class Codec(Generic[M]):
             ProtocolError: for whatever is wrong with the bytes.
 
         """
-        if len(body) <= SHORT_BYTES:  # as `_unpack`, which would be a tenth of all that is done here
+        if len(body) <= SHORT_BYTES:  # `_unpack` inlined: the call would add a tenth to the cost
             try:
                 fields = unpackb(
                     body,
@@ -284,7 +284,7 @@ decode = _codec.decode
 
 
 def check_ints_of_caller(body: bytes, message: messages.Message) -> None:
-    """What a client calls with, held to what `pack_call` lets a caller say; `decode` has room for sums of that.
+    """Holds a client's arguments to the limit of `pack_call`; `decode` allows larger ints, for sums.
 
     Raises:
         ProtocolError: it has an int of more than INT_BYTES_MAX bytes.
@@ -304,7 +304,8 @@ def check_ints_of_caller(body: bytes, message: messages.Message) -> None:
 
 
 def decode_undisturbed(body: bytes) -> messages.Message:
-    """`decode` for threads that a signal handler may interrupt: what that raises is not taken for the decoder's.
+    """`decode` for threads that a signal handler may interrupt: the handler's exception is not taken for a decoding
+    error.
 
     Raises:
         ProtocolError: for what is wrong with the bytes, and for nothing else.
@@ -314,5 +315,5 @@ def decode_undisturbed(body: bytes) -> messages.Message:
         return decode(body)
     except ProtocolError as error:
         decode(body)
-        # Nothing is wrong with them: what a signal handler raised in the middle was taken for msgpack's.
+        # The bytes decode, so a signal handler's exception was mistaken for msgpack's.
         raise (error.__suppress_context__ and error.__context__) or error from None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--completion SHELL`: a script by which a shell completes a program's words, made of its own parser."""
+"""`--completion SHELL`: prints a shell completion script, generated from the program's parser."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class _Completion(argparse.Action):
 
 
 def _name_files(parser: argparse.ArgumentParser, places: dict[str, Any]) -> None:
-    """Where a file or a folder is wanted the shell offers those."""
+    """Makes the shell offer files or folders for the options that take them."""
     for action in parser._actions:  # noqa: SLF001 - argparse has no other way to ask
         if isinstance(action.choices, dict):
             for command in action.choices.values():

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a connection to another machine is dead though nobody has said so: a cable, a host, a firewall's memory is gone.
+"""Detects a connection to another machine that has died silently: a cable, a host or a firewall's state is gone.
 
-The kernel knows how often it has said something again, or asked for a sign of life, and when it had the last one. So a
-process that is busy, or stopped, is not taken for a machine that is gone: its kernel answers. (TCP_USER_TIMEOUT would
-end a connection to it, too, once it has not read for that long.) How long is too long follows the distance.
+The kernel counts retransmissions and keepalive probes, and knows when the last acknowledgement came. So a busy or
+stopped process is not mistaken for a dead machine, since its kernel still answers. (TCP_USER_TIMEOUT would also end the
+connection to a process that has stopped reading.) The time limit grows with the round trip.
 """
 
 from __future__ import annotations
@@ -18,24 +18,26 @@ from dthreading.wire.platforms import IS_LINUX
 __all__ = ["LOOK_S", "PROBE_S", "is_silent", "quiet_ms", "watch"]
 
 PROBE_S: Final = 1.0
-"""From one probe of a connection on which nothing is said to the next. Replicas that follow say nothing to each other
-until they need a leader, and who waits for a lock says nothing until it has it."""
+"""The interval of keepalive probes on an idle connection. Followers send each other nothing until they need a leader,
+and a client that waits for a lock may be silent too.
+"""
 
 PROBES_MAX: Final = 5
-"""So many probes without an answer end a connection where nobody looks, or can."""
+"""After this many unanswered probes the kernel ends the connection, even if `is_silent` is not used."""
 
 LOOK_S: Final = 0.25
-"""How often to look at a connection on which an answer is awaited."""
+"""How often to check a connection on which an answer is awaited."""
 
 TRIES: Final = 2
-"""So many without an answer, after the first: on a bad way two in a row are lost every other hour."""
+"""Unanswered retries that count as silence. One is too few: a bad path loses two packets in a row every other hour."""
 
 SILENT_MS: Final = 1000
-"""Without any sign of life a connection is dead after this. A new one is there sooner than the next try on the old one,
-and nothing is lost by it."""
+"""A connection is dead after this much silence. Reconnecting is faster than the next retransmission, and
+loses nothing.
+"""
 
 TRIPS: Final = 8
-"""The same in round trips, where the distance is larger."""
+"""The same limit in round trips, for distant peers."""
 
 _INFO: Final = struct.Struct("=2xBB48xII8xI")
 """Of `struct tcp_info` of Linux: retransmits, probes, the last data and the last acknowledgement (both ms ago), the
@@ -64,7 +66,7 @@ def is_silent(connected: socket.socket) -> bool:
 
 
 def quiet_ms(connected: socket.socket) -> int:
-    """For how long the process at the other end of a TCP connection has said nothing; 0 where nobody can tell."""
+    """How long ago the other end of a TCP connection last sent data; 0 where the system does not tell."""
     return _known(connected)[2] if IS_LINUX else 0
 
 

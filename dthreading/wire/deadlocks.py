@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A deadlock as people are shown it: what a replica's status has under "deadlocks", and that in words."""
+"""A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["ShownDeadlock", "ShownWait", "in_words"]
 
 
 class ShownWait(TypedDict):
-    """One thread or task in it. All its texts are empty for who has no right to them."""
+    """One thread or task in the deadlock. Its strings are empty for a client that has no right to its namespace."""
 
     session: int
     label: str
@@ -21,9 +21,9 @@ class ShownWait(TypedDict):
     kind: str
     namespace: str
     name: str
-    """Of the object that it waits at."""
+    """The name of the object that it waits at."""
     places: list[str]
-    """Where it stands, as "file:line", innermost first."""
+    """Its stack, as "file:line", innermost first."""
     waits_for: list[int]
     """Those that keep it waiting, by their index among the waits."""
 
@@ -37,7 +37,7 @@ class ShownDeadlock(TypedDict):
 
 
 def in_words(deadlock: ShownDeadlock) -> Iterator[str]:
-    """Line by line; those of its threads and tasks have letters."""
+    """The deadlock as lines of text, with a letter for each thread or task."""
     size, waits = deadlock["size"], deadlock["waits"]
     yield "a thread or task waits for itself" if size == 1 else f"{size} threads or tasks wait for each other"
     for index, wait in enumerate(waits):
@@ -58,5 +58,5 @@ def _letter(index: int) -> str:
 
 
 def _printable(text: str) -> str:
-    """What one program says of itself begins no line in the log of another."""
+    """Escapes control characters, so that one program's label cannot forge a line in another's log."""
     return text if text.isprintable() else repr(text)

@@ -44,7 +44,7 @@ def dotted_name(value: object, *, installed: bool = True) -> tuple[dict[str, Any
 
 
 def attributes(owner: object) -> Mapping[str, Any]:
-    """Its own. Not by `vars`: a lazy module would be loaded, and a proxy would ask what it stands for."""
+    """The object's own attributes. Avoids `vars`, which would load a lazy module or make a proxy call its target."""
     try:
         base: Any = type if issubclass(type(owner), type) else object
         found: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
@@ -61,12 +61,14 @@ def is_own(names: Mapping[str, Any]) -> bool:
 
 
 def _is_known(names: dict[str, Any]) -> bool:
-    """Whether the module's name leads to it."""
+    """Whether `find_module` finds this module by its name."""
     return attributes(find_module(module_name(names) or "")) is names
 
 
 def _name_in(names: dict[str, Any], value: object, dots: int) -> str | None:
-    """With so many dots. Only the module's own classes are looked into, and objects only in the user's modules."""
+    """The name of `value` with exactly `dots` dots. Looks into a module's own classes, and into objects in users'
+    modules.
+    """
     level, objects = list(names.items()), dots and is_own(names)
     for _ in range(dots):
         level = [
@@ -83,7 +85,7 @@ def _name_in(names: dict[str, Any], value: object, dots: int) -> str | None:
 
 
 def _is_made_in(names: dict[str, Any], dotted: str) -> bool:
-    """Whether the module's own text gives that name its value, and takes it from nowhere else."""
+    """Whether the module's own code assigns that name, rather than importing it or copying an attribute."""
     from dis import get_instructions  # noqa: PLC0415 - few objects are known to several modules
 
     loader, name = names.get("__loader__"), dotted.partition(".")[0]

@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a frame would cost to unpack, counted from its heads alone: the guard of our memory against frames that are
-small on the wire and huge once unpacked.
+"""Guards against frames that are small on the wire and huge once unpacked, by reading only their msgpack headers.
 
-msgpack takes room for an array as soon as it has read how long that claims to be, so arrays within arrays, each three
-bytes long, may take twenty thousand times their size; and an empty map is one byte there and seventy
-here. So a frame in which many arrays say their length, and any large one, is walked through first. Nothing is unpacked
-in here, and what this lets pass is still msgpack's to judge.
+msgpack allocates an array as soon as it has read the claimed length. So nested arrays, three bytes each, may take
+twenty thousand times their size, and an empty map of one byte takes seventy. A frame with many long arrays, and any
+large frame, is therefore scanned first. The scan unpacks nothing, and msgpack still validates what passes.
 """
 
 from __future__ import annotations
@@ -18,14 +16,17 @@ from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
 __all__ = ["LONG_ARRAYS_MAX", "SHORT_BYTES", "is_suspect", "survey"]
 
 SHORT_BYTES: Final = 512
-"""A frame up to here may be unpacked unseen if no array is longer: nested as deep as they go they take half a megabyte.
-Nearly all frames are shorter, and pay nothing for this file."""
+"""A frame up to this size is unpacked without a scan, with arrays limited to this length: at worst that takes half a
+megabyte. Nearly all frames are shorter.
+"""
 
 LARGE_BYTES: Final = 64 * 1024
-"""A frame above it is always walked through; one below it takes a few megabytes, whatever it is made of."""
+"""A larger frame is always scanned; a smaller one without long arrays takes a few megabytes at worst."""
 
 LONG_ARRAYS_MAX: Final = 16
-"""So many times a frame may hold the first byte of a long array, in an item's bytes perhaps, before we look closer."""
+"""How often the header byte of a long array may occur in a frame, perhaps inside an item, before the
+frame is scanned.
+"""
 
 _FIXED: Final = (
     *(0,) * 0x80,  # small ints
@@ -34,25 +35,25 @@ _FIXED: Final = (
     0, 0, 0, 0, -1, -1, -1, -1, -1, -1, 4, 8, 1, 2, 4, 8, 1, 2, 4, 8, 2, 3, 5, 9, 17, -1, -1, -1, -1, -1, -1, -1,
     *(0,) * 0x20,  # small negative ints
 )  # fmt: skip
-"""By head, how many bytes follow it where the head itself says it; -1 where a length follows, or elements do."""
+"""By header byte, the size of the payload; -1 where a length or elements follow."""
 
 _BYTES: Final = {
     0xC4: (1, 0), 0xC5: (2, 0), 0xC6: (4, 0), 0xC7: (1, 1), 0xC8: (2, 1), 0xC9: (4, 1), 0xD9: (1, 0), 0xDA: (2, 0),
     0xDB: (4, 0),
 }  # fmt: skip
-"""Heads of bytes, strings and extensions: how long their length is, and how many bytes come besides what it counts."""
+"""Headers of bytes, strings and extensions: the width of the length field, and the bytes that it does not count."""
 
 _CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
-"""Heads of arrays and maps: how long their length is, and how many elements one of it stands for."""
+"""Headers of arrays and maps: the width of the length field, and the elements per entry."""
 
 
 def is_suspect(body: bytes) -> bool:
-    """Whether a frame above SHORT_BYTES is to be walked through: counting two bytes costs less than that."""
+    """Whether a frame above SHORT_BYTES needs a scan. Counting two byte values is much cheaper than the scan."""
     return len(body) > LARGE_BYTES or body.count(b"\xdc") + body.count(b"\xdd") > LONG_ARRAYS_MAX
 
 
 def survey(body: bytes, most: int = ELEMENTS_PER_FRAME_MAX) -> None:
-    """Walks over the frame without unpacking it. `most` elements may it have.
+    """Scans the frame without unpacking it. It may have at most `most` elements.
 
     Raises:
         ProtocolError: its containers claim more elements than it has bytes, or hold too many altogether.

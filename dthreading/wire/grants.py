@@ -3,9 +3,9 @@
 
     group=5f0c... id=7c1e role=client namespace=orders* until=2027-01-01 certificate=9be1... KEY
 
-KEY is made of the secret and all the text before it. So a replica that knows the secret knows the key of every grant,
-nothing has to be stored, and a text that was changed by hand does not fit its key. The certificate is the one that the
-group's replicas show: whoever has the same grant could otherwise pose as one of them.
+KEY is an HMAC of the text before it under the group's secret. So a replica can derive the key of every grant, nothing
+has to be stored, and an edited text does not match its key. The certificate is the one that the group's replicas show:
+without it, another holder of the same grant could pose as a replica.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dthreading.wire.worries import ENDS_SOON_S
 __all__ = ["GRANT_BYTES_MAX", "Grant", "key_of"]
 
 GRANT_BYTES_MAX: Final = 3000
-"""A grant travels in the first frame of a connection, of which a stranger may make no large ones."""
+"""A grant travels in the first frame of a connection, which is limited because its sender is not authenticated yet."""
 
 FIELDS: Final = ("group", "id", "role", "namespace", "until", "certificate")
 
@@ -32,13 +32,13 @@ class Grant(NamedTuple):
     """What the text of a grant says."""
 
     group: str
-    """Whose secret it is made of."""
+    """The group from whose secret it derives."""
     id: str
-    """By which it can be revoked."""
+    """The id by which it can be revoked."""
     role: str = CLIENT
     namespaces: tuple[str, ...] = ()
     until: str = ""
-    """A date, or a date and time, in UTC: from then on it is worth nothing. "": it has no end."""
+    """When it expires: a date, or a date and time, in UTC. "": never."""
     certificate: str = ""
 
     @classmethod
@@ -46,7 +46,7 @@ class Grant(NamedTuple):
         """Read the text.
 
         Raises:
-            ProtocolError: it is none, or says something that this version does not know and so might not heed.
+            ProtocolError: it is no grant, or has a field that this version does not know and so could not enforce.
 
         """
         said: dict[str, list[str]] = {name: [] for name in FIELDS}
@@ -75,11 +75,11 @@ class Grant(NamedTuple):
         return Rights(self.role, self.namespaces, f"the grant {self.id}")
 
     def has_ended(self, now_s: float) -> bool:
-        """Whether it is worth nothing any more, at that time since 1970."""
+        """Whether it has expired at that time, in seconds since 1970."""
         return now_s >= moment_of(self.until)
 
     def notice(self, now_s: float) -> str:
-        """What is to be said of it while its end is near; else ""."""
+        """The warning if it expires soon; else ""."""
         if not 0 < moment_of(self.until) - now_s < ENDS_SOON_S:
             return ""
         return f"the grant {self.id} ends on {self.until} (UTC): put a new one (`dthreading grant`) in its place"
@@ -94,7 +94,7 @@ def moment_of(until: str) -> float:
     """That date, in seconds since 1970.
 
     Raises:
-        ProtocolError: it is none.
+        ProtocolError: it is no date.
 
     """
     if not until:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ids of groups. That of one that was made of what another's replica held begins with the other's."""
+"""The ids of groups. A group that was recovered or restored from another one's data has that one's id as a prefix."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ __all__ = ["descendant", "descends"]
 
 
 def descendant(group: str, name: str) -> str:
-    """The id of a group that is made of what a replica of `group` held; `name` is random."""
+    """The id of a group that is made from the data of `group`; `name` is random."""
     return f"{group}.{name}"
 
 
 def descends(group: str, former: str) -> bool:
-    """Whether `former` was given up for `group`, or for one that was given up for it."""
+    """Whether `group` has replaced `former`, directly or through other groups."""
     return group.startswith(f"{former}.")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What somebody who connects proves who he is with: a key of a secret file, or certificates that others have issued."""
+"""The credentials of a connector: a key from a secret file, or certificates that an authority has issued."""
 
 from typing import NamedTuple, TypeAlias
 
@@ -13,9 +13,9 @@ class Certificates(NamedTuple):
 
     certificate: str
     key: str = ""
-    """"": it is in the certificate's file."""
+    """The private key's file; "": the key is in the certificate's file."""
     authority: str = ""
-    """Whose certificates are believed; "": those that the system believes."""
+    """The file of trusted authorities; "": those that the system trusts."""
 
 
 Identity: TypeAlias = Key | Certificates

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The secret file, which clients and replicas share: what may stand in it, who may read it, and how it is made.
 
-One line is the group's secret in hexadecimal. A second one may stand below it while the secret is changed: whoever
-dials uses the first, a replica accepts all. Clients may have a grant instead (see `grants`). In a replica's file a line
-"revoked ID" ends the grant with that id. A blank line, and one that begins with "#", says nothing.
+One line is the group's secret in hexadecimal. A second may stand below it while the secret is rotated: a connector uses
+the first, and a replica accepts all. Clients may have a grant instead (see `grants`). In a replica's file, a line
+"revoked ID" revokes the grant with that id. Blank lines and lines that begin with "#" are ignored.
 """
 
 # ruff: noqa: UP020, UP029 - tests that replace the builtin `open` mean files of their own
@@ -30,10 +30,10 @@ SECRET_BYTES: Final = 32
 """256 random bits; written as hexadecimal in the file."""
 
 FILE_BYTES_MAX: Final = 65536
-"""More than any file of ours has: whoever names a log or a device by mistake hears so at once."""
+"""Larger than any secret file, so that a log or a device named by mistake fails at once."""
 
 SECRETS_MAX: Final = 4
-"""Secrets that are accepted at one time: a change takes two. A replica proves in one small frame that it knows each."""
+"""The most secrets accepted at one time; a rotation needs two. A replica proves all of them in one small frame."""
 
 
 class Key(NamedTuple):
@@ -41,7 +41,7 @@ class Key(NamedTuple):
 
     secret: bytes
     group: str
-    """Whose secret it is: a name that gives nothing of it away."""
+    """The group's fingerprint, which reveals nothing of the secret."""
     grant: str = ""
     """The text of the grant whose key it is; "": it is the secret itself."""
 
@@ -56,7 +56,7 @@ class Keys(NamedTuple):
 
     all: tuple[Key, ...]
     revoked: frozenset[str] = frozenset()
-    """Ids of grants that are worth nothing any more."""
+    """The ids of revoked grants."""
 
     @classmethod
     def of(cls, *secrets: bytes) -> Self:
@@ -88,7 +88,8 @@ def default_secret_path() -> str:
 
 
 def load_keys(path: str | os.PathLike[str]) -> Keys:
-    """What the file holds. It may be another's, who lets our group read it, as secrets are mounted into containers.
+    """Reads the file. It may belong to another user and be readable by our group, as secrets mounted into containers
+    are.
 
     Raises:
         FileNotFoundError: there is no such file.
@@ -157,7 +158,7 @@ def _key(line: str, where: str) -> Key:
 
 
 def make_keys(path: "Path") -> Keys:
-    """What the file holds, which is made first when there is none; when two make it at once, both get the same.
+    """Reads the file, and makes it first if there is none. Two processes that make it at once get the same secret.
 
     Raises:
         NotAuthenticated: as `load_keys`.

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Modules that are loaded late, since few programs need them: `with loading(): from ... import ...`.
 
-That may be in any thread, while another one forks. In the middle of an import the child would have one that nobody
-ends, and wait for ever when it needs the module itself. So a fork waits until all is loaded.
+Such an import may run in one thread while another forks. The child would inherit an import that never ends, and block
+when it needs the module. So a fork waits for imports in progress.
 """
 
 import contextlib
@@ -14,17 +14,19 @@ from typing import Final
 __all__ = ["loading"]
 
 PATIENCE_S: Final = 1.0
-"""A fork's other hooks may wait for a thread that has something to load. After so long it does that all the same."""
+"""Another fork hook may wait for a thread that needs to import. After this long that thread imports
+without the lock.
+"""
 
 
 class _ImportLock:
-    """Whose it is: of one thread that loads, or of one that forks."""
+    """Held by a thread that imports, or by one that forks."""
 
     def __init__(self) -> None:
         self.free()
 
     def free(self) -> None:
-        """In a forked child there is nobody else."""
+        """Makes a new lock: in a forked child no other thread holds it."""
         self.lock = threading.RLock()
         self.process = os.getpid()
 
@@ -40,7 +42,7 @@ _turn: Final = _ImportLock()
 
 @contextlib.contextmanager
 def loading() -> Iterator[None]:
-    """See above."""
+    """Keeps forks out while the body imports."""
     if _turn.process != os.getpid():  # for a hook of the child that comes before ours
         _turn.free()
     lock = _turn.lock

@@ -18,8 +18,9 @@ ELEMENTS_MAX: Final = 65_536
 """The most elements in one array or map of a frame: what a snapshot page or a catch-up page may carry."""
 
 ELEMENTS_PER_FRAME_MAX: Final = 1_048_576
-"""The most elements of all arrays and maps of a frame together, so that unpacking one takes 150 MB at worst and not
-1.2 GB. A full page of the log has 30,000, the largest answer to a person some 200,000."""
+"""The most elements of all arrays and maps of a frame together, so that unpacking one takes 150 MB at worst and not 1.2
+GB. A full page of the log has 30,000, the largest answer to an operator some 200,000.
+"""
 
 INT_BYTES_MAX: Final = 256
 """The largest int in a call, in bytes: 617 digits. Python may be told to write no int of more than 640 digits as text
@@ -45,7 +46,7 @@ ITEM_BYTES_MAX: Final = 8 * 1024 * 1024
 page with room to spare."""
 
 LARGE_ITEM_BYTES_MAX: Final = 256 * 1024 * 1024
-"""The largest one that travels in parts. Every replica keeps it in memory, and writes it to its log and snapshots."""
+"""The largest item that travels in parts. Every replica keeps it in memory, and writes it to its log and snapshots."""
 
 PART_BYTES: Final = 512 * 1024
 """One such part. The calls of others wait for one part, and not for the whole item."""
@@ -68,10 +69,10 @@ PROBED_MAX: Final = 2000
 """The most holders and waits of one client that are looked at for deadlocks: they must fit a frame."""
 
 PLACES_SHOWN: Final = 3
-"""So many lines of a thread are shown, innermost first: what it does, and on whose behalf."""
+"""How many stack frames of a thread are shown, innermost first."""
 
 PLACE_CHARACTERS_MAX: Final = 300
-"""Of a line's file the end is told: it says more than the beginning."""
+"""The longest "file:line" that is shown. The end is kept, since it says more than the beginning."""
 
 SESSION_TTL_MS_MIN: Final = 500
 """The shortest lease. Below it, ordinary scheduling noise on a busy machine would end sessions."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What follows from a replica's list of objects: the same for `dthreading locks`, `why`, `top` and the page."""
+"""Sorts and interprets a replica's list of objects, for `dthreading locks`, `why`, `top` and the page."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _COMMON_KEYS: Final = frozenset(
 
 
 def by_urgency(objects: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The longest lines first, and of those the oldest; then what is held: where a group stands still, it is there."""
+    """Most waiters first, then held objects, then the oldest wait or hold: the likeliest causes of a stall."""
 
     def urgency(known: dict[str, Any]) -> tuple[int, bool, float]:
         first = (known["waiters"] or known["holders"] or [{}])[0]
@@ -26,18 +26,18 @@ def by_urgency(objects: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def state_of(known: dict[str, Any]) -> str:
-    """What it says of itself besides what every object says."""
+    """The fields that are specific to the object's kind, as text."""
     return " ".join(f"{key}={value}" for key, value in known.items() if key not in _COMMON_KEYS)
 
 
 def holders_of(known: dict[str, Any]) -> list[dict[str, Any]]:
-    """Copies of its holders, with the thread where the object names it, as a lock does of its one."""
+    """Copies of the object's holders, with the thread added where the object names one, as a lock does."""
     return [({"thread": known["thread"]} if known.get("thread") else {}) | holder for holder in known["holders"]]
 
 
 def chain_of(known: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """What the holder of a lock waits for, what the holder of that does, and so on; the last one may be among those
-    before it, and then none of them goes on.
+    """The object that the holder of `known` waits for, then what that one's holder waits for, and so on. If the last
+    one repeats an earlier one, the chain is a deadlock.
     """
     waits = {
         (waiter["session"], waiter["thread"]): each

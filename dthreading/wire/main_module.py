@@ -21,14 +21,14 @@ class MainModule(NamedTuple):
 
     @classmethod
     def here(cls) -> MainModule:
-        """That of this process."""
+        """The main module of this process."""
         main = sys.modules.get("__main__")
         return cls(module_name(vars(main)) or "__main__", readable(_file_of(main))) if main else cls("__main__", "")
 
 
 def find_started(started: MainModule) -> str | None:
     """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
-    # A file that isn't on this machine is another one's: there it may lie elsewhere, so its name has to do.
+    # A file that does not exist here is another machine's. Our copy may be elsewhere, so match by name.
     is_away = bool(started.file) and not os.path.exists(started.file)
     path = os.path.splitext(started.file)[0].replace("\\", "/")  # it may be a path of Windows
     for key in ("__main__", started.name, *sys.modules.copy()):

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The name under which every process knows a module: names of primitives, and sentinels in queues, rest on it. And the
-project that a test run is.
+"""The name under which every process knows a module, on which names of primitives and of sentinels rest; and the
+project names of test runs.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ def of_run(project: str, run: str) -> str:
 
 
 def run_in(namespace: str) -> str:
-    """That process, where the namespace is such a project; else ""."""
+    """The `run` in a namespace that `of_run` made; else ""."""
     before, _, run = namespace.rpartition(_TEST_RUN)
     return run[:-1] if before and run.endswith(")") else ""
 
 
 def is_in_run(namespace: str) -> bool:
-    """Whether a test run has `namespace`, be it for one test alone."""
+    """Whether `namespace` belongs to a test run, or to one of its tests."""
     return _TEST_RUN in namespace
 
 
 def readable(text: str) -> str:
-    """`text` as it may travel: a file's name may hold bytes that are no UTF-8, which stand in it as lone surrogates."""
+    """`text` with lone surrogates escaped, so that it can be sent. File names that are not UTF-8 contain them."""
     return text.encode(errors="backslashreplace").decode()
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queue items that only pickle can carry, and what a pickle alone gets wrong between programs:
 
-- `__main__` is another program in each process. So behind a pickle that names it stands which program that was. (Pickle
-  reads up to its own end, and so do released clients.)
+- `__main__` is another program in each process. So a pickle that names it is followed by the identity of the sender's
+  program. (Pickle stops at its own end, so released clients ignore that.)
 - A bare `object()` is sent by its dotted name in a module, since a copy is equal to nothing, and a loop that compares
   with it never ends.
 - A member of an Enum is sent by its value, and a copy of that may be equal to nothing, too: then it is sent by name.
@@ -57,7 +57,7 @@ def dump(item: object) -> bytes:
         except Exception:
             if not pickler.has_context:
                 raise
-            # What an exception was raised during comes along where it can: nobody has chosen to send it.
+            # The `__context__` of an exception is sent only if it can be: nobody chose to send it.
             return _Pickler(with_context=False).dumped(item)
     except Exception as error:
         if type(error) is TypeError and error.args[:1] == (_BARE_OBJECT,):
@@ -145,7 +145,7 @@ class _Unpickler(pickle.Unpickler):
         )
 
     def _sentinel(self, home: str, name: str) -> object:
-        """The same global, here."""
+        """The value of that global in this process."""
         module: object = find_module(home)
         if module is None and self._started is not None and self._started.name == home:
             place = find_started(self._started)
@@ -168,7 +168,7 @@ def _checked(module: object, home: str, name: str) -> object:
 
 
 def _is_library(home: str) -> bool:
-    """Whether it is an installed module. A sender that does not say what it runs may run any other."""
+    """Whether it is an installed module, and so safe to import. Any other may be the sender's own program."""
     from importlib.util import find_spec  # noqa: PLC0415 - few ask
 
     try:
@@ -191,18 +191,18 @@ _known_globals: dict[int, tuple[object, str, str]] = {}
 
 
 def global_named(home: str, name: str) -> object:
-    """What a sentinel's pickle names, and `_Unpickler` answers for."""
+    """The function that a sentinel's pickle names. `_Unpickler` substitutes its own."""
     return _Unpickler(b"", None)._sentinel(home, name)  # noqa: SLF001
 
 
-# Released clients find it there, and look for it there.
+# Released clients know it under this module and name.
 global_named.__module__, global_named.__name__, global_named.__qualname__ = (
     "dthreading.wire.values", "_global_named", "_global_named",
 )  # fmt: skip
 
 
 def _is_itself_alone(member: Enum) -> bool:
-    """Whether no copy of its value would lead back to it."""
+    """Whether the member's value compares by identity, so that a copy of it would not find the member."""
     kind: Any = type(member.value)
     return type(member).__reduce_ex__ is Enum.__reduce_ex__ and kind.__eq__ is object.__eq__
 

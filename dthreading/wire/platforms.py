@@ -25,14 +25,15 @@ __all__ = [
 ]
 
 IS_POSIX = sys.platform != "win32" and fcntl is not None
-"""Else it is Windows: sockets are no file descriptors, `select` takes nothing but sockets, and files have no modes."""
+"""False on Windows, where sockets are no file descriptors, `select` takes only sockets, and files have no modes."""
 
 IS_LINUX = IS_POSIX and sys.platform == "linux"
-"""Replicas run there alone, and so does the embedded group."""
+"""Replicas, and so the embedded group, run only on Linux."""
 
 SLEEPLESS_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""The one that goes on while the machine sleeps. On macOS that is CLOCK_MONOTONIC, which `time.monotonic` does not use.
-Windows has neither, and its `time.monotonic` goes on."""
+"""The clock that goes on while the machine sleeps. On macOS that is CLOCK_MONOTONIC, which `time.monotonic` does not
+use. Windows has neither, and its `time.monotonic` goes on.
+"""
 
 POLLIN: int = getattr(select, "POLLIN", 1)
 POLLOUT: int = getattr(select, "POLLOUT", 4)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queue items -> what a PriorityQueue orders them by.
 
-Servers compare plain values alone: numbers, strings, bytes, and tuples of them. Whatever else has an order is said in
-these, so that it compares as in Python: numbers with all numbers, all else with its own kind alone, which a mark before
-it tells. What a released client has put, and stored data, stands in the same order as ever.
+Servers compare only plain values: numbers, strings, bytes, and tuples of them. Any other ordered type is translated
+into these so that it compares as in Python: numbers with all numbers, and other types only with their own, which a
+leading mark enforces. Priorities from released clients and in stored data keep their order.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ _SCALARS: Final = (int, float, str, bytes)
 _ROWS: Final = (tuple, list, deque)
 
 _COMMONEST: Final = frozenset({tuple, dict, type(None)})
-"""What nearly all items are made of, besides scalars: a row, and two that have no order."""
+"""The commonest types besides scalars: tuples, and two that have no order."""
 
 _DENSE: Final = 2**53
-"""Up to here floats are closer to each other than ints are."""
+"""Up to here floats are at least as dense as ints."""
 
 _HUGE: Final = 2 ** (8 * INT_BYTES_MAX - 1)
 """No int of a call is as large."""
 
 _TEXT_MAX: Final = 1024 * 1024
-"""So much of a string or of bytes is compared: of `(3, image)` the priority has to fit one call."""
+"""How much of a string or of bytes is compared: the priority of `(3, image)` has to fit one call."""
 
 
 def priority_of(item: object) -> Priority:
@@ -46,8 +46,8 @@ def priority_of(item: object) -> Priority:
     Ties are first come, first served, so `(3, anything)` works.
 
     Raises:
-        TypeError: nothing of it has an order; or it comes to something whose order is known to its own code alone.
-        ValueError: it comes to a number that is none (NaN).
+        TypeError: no part of it has an order, or a part is ordered only by its own `__lt__`.
+        ValueError: a part is NaN.
 
     """
     prefix, whole = _prefix(item, NESTING_MAX)
@@ -65,7 +65,7 @@ def _refusal(item: object) -> TypeError:
 
 
 def _first(item: object) -> object:
-    """What stands where comparing begins: in a tuple, its first element."""
+    """The part that is compared first: in a tuple, its first element."""
     for _ in range(NESTING_MAX):
         elements = _said(item)
         if not isinstance(elements, list) or not elements:
@@ -75,7 +75,7 @@ def _first(item: object) -> object:
 
 
 def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
-    """What of `item` has an order (None where nothing has), and whether that is all of it."""
+    """The leading part of `item` that has an order (None if there is none), and whether that is all of it."""
     if type(item) is int:
         return item, True
     said = _said(item)
@@ -96,12 +96,12 @@ def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
 
 
 def _depth(said: Priority | list[Any]) -> int:
-    """In how many tuples it stands itself: a mark is a tuple in another, and begins with one."""
+    """The levels of nesting that the value itself takes. A marked value takes three."""
     return 1 if isinstance(said, list) else 3 if isinstance(said, tuple) else 0
 
 
 def _said(item: Any) -> Priority | list[Any] | None:
-    """`item` in plain values; a list of what it is compared by, one after the other; or None: it has no order."""
+    """`item` as a plain value; or a list of the parts by which it is compared, in order; or None if it has no order."""
     if type(item) in _COMMONEST:
         return list(item) if type(item) is tuple else None
     for cls in type(item).__mro__:
@@ -126,8 +126,8 @@ def _said(item: Any) -> Priority | list[Any] | None:
 
 
 def _is_ordered(item: Any) -> bool:
-    """Whether it can be compared with its like, one being less or not. (Tables answer with tables. Sets and counters
-    say which is a part of which, and that puts nothing in line.)
+    """Whether `<` orders values of this type. Arrays and data frames answer with arrays, and for sets and counters `<`
+    means subset.
     """
     if isinstance(item, AbstractSet | Mapping):
         return False
@@ -138,7 +138,7 @@ def _is_ordered(item: Any) -> bool:
 
 
 def _compared(item: Any, cls: Any) -> list[Any] | None:
-    """What a class compares by whose `__lt__` was written by `dataclass` or attrs; None: it was not."""
+    """The fields that the class compares, if `dataclass` or attrs wrote its `__lt__`; else None."""
     parameters = vars(cls).get("__dataclass_params__")
     if parameters is not None and parameters.order:
         from dataclasses import fields  # noqa: PLC0415 - whoever has a dataclass has paid for this import
@@ -190,8 +190,8 @@ def _decimal(item: Any) -> Priority:
 
 
 def _number(item: Any) -> Priority:
-    """A Decimal or Fraction as the number nearest to it that is plain. So it is never on the wrong side of another
-    number, and equal to one from which only digits that no float has tell it.
+    """A Decimal or Fraction as the nearest int or float. The order is never reversed, but numbers that differ only
+    beyond a float's precision tie.
     """
     if -_DENSE < item < _DENSE:
         return float(item)
@@ -205,8 +205,8 @@ def _number(item: Any) -> Priority:
 
 @cache
 def _mark(kind: str) -> Priority:
-    """Stands before what only compares with its like: it equals itself, and with any other mark, or beginning of a
-    user's tuple, it is a TypeError.
+    """The prefix of a value that compares only with its own kind. It equals itself, and raises TypeError against any
+    other mark or a user's tuple.
     """
     code = crc32(kind.encode(errors="replace"))
     return ((), *["" if code >> bit & 1 else 0 for bit in range(16)])

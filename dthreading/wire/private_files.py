@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Folders and files that are made for somebody: closed to others, and his whose place it is.
+"""Makes folders and files that are closed to others and belong to the owner of the folder around them.
 
-Root works in other people's places, too: `sudo` may keep their HOME, and a service's directory is recovered by root. If
-what he makes there were his, they could not enter it afterwards.
+Root also works in other users' folders: `sudo` may keep their HOME, and root recovers a service's directory. If new
+files there belonged to root, the user could not open them afterwards.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ __all__ = ["give", "home_folder", "make_folders"]
 
 
 def home_folder() -> str:
-    """Where this user is local.
+    """The user's home directory.
 
     Raises:
-        RuntimeError: he has none: a number that no file names, as in a container.
+        RuntimeError: there is none, as for a container's uid that is not in /etc/passwd.
 
     """
     home = os.path.expanduser("~")
@@ -30,7 +30,7 @@ def home_folder() -> str:
 
 
 def make_folders(path: str | os.PathLike[str]) -> list[str]:
-    """Makes that folder and those above it, where they are missing; which ones that were.
+    """Makes that folder and its missing parents, and returns those that it made.
 
     (`os.makedirs` would leave it to the umask who may write there.)
     """
@@ -54,11 +54,11 @@ def make_folders(path: str | os.PathLike[str]) -> list[str]:
 
 
 def give(descriptor: int, folder: str | os.PathLike[str]) -> None:
-    """What root has just made in `folder`, and has open, is from now on that folder's owner's."""
+    """If root has just made this file in `folder`, gives it to the folder's owner."""
     if not IS_POSIX or os.geteuid() != 0:
         return
     owner, made = os.stat(folder or os.curdir), os.fstat(descriptor)
-    # A second name would mean that somebody has put a file of root's there, to be given it.
+    # A second link could be a file of root's that somebody has planted to obtain it.
     if owner.st_uid != made.st_uid == 0 and (made.st_nlink == 1 or stat.S_ISDIR(made.st_mode)):
         with contextlib.suppress(OSError):  # a file system without owners
             os.fchown(descriptor, owner.st_uid, owner.st_gid)

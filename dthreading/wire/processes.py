@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Processes of this machine, as Linux shows them in /proc, and the names by which both sides know them: the number with
-the time of the start, since numbers are given out again.
+"""Processes of this machine, as Linux shows them in /proc. Clients and replicas name one by its pid and start time,
+since pids are reused.
 """
 
 # ruff: noqa: PTH108, PTH115, PTH116, PTH208, UP020, UP029 - pathlib costs more than the reading; and tests that
@@ -21,18 +21,18 @@ PRESENT: Final = "present"
 """The folder in the embedded group's directory in which each program that runs has locked a file."""
 
 NEWEST: Final = 200
-"""Among so many processes that of a session in a container is looked for, which takes up to a millisecond."""
+"""How many of the newest processes are searched for a session's process in a container; takes up to a millisecond."""
 
 
 class Process(NamedTuple):
-    """One that runs."""
+    """A running process."""
 
     pid: int
     began: int
-    """In the system's ticks since it was booted."""
+    """Its start time, in clock ticks since boot."""
     parent: int
     stack: int
-    """Where its stack begins: by chance, when its program was executed. What it has forked since has the same."""
+    """The address of its stack, which is randomized at each `exec` and inherited by forks."""
 
     def __str__(self) -> str:
         return f"{self.pid}.{self.began}"
@@ -44,7 +44,7 @@ class Process(NamedTuple):
 
     @property
     def environment(self) -> dict[str, str]:
-        """As it was when its program was executed."""
+        """Its environment at the last `exec`."""
         return dict(pair for text in _strings(f"/proc/{self.pid}/environ") if len(pair := text.split("=", 1)) == 2)
 
 
@@ -70,7 +70,7 @@ def is_alive(name: str) -> bool:
 
 
 def home() -> bytes:
-    """What this process has in common with those that know others by the same numbers; see `nonces`."""
+    """Identifies this boot and pid namespace; see `nonces`."""
     try:
         with open("/proc/sys/kernel/random/boot_id", "rb") as file:
             return b"%s %d" % (file.read().strip(), os.stat("/proc/self/ns/pid").st_ino)
@@ -79,17 +79,17 @@ def home() -> bytes:
 
 
 def fresh_nonce() -> bytes:
-    """For a session of this process."""
+    """A nonce for a session of this process."""
     return nonce_of(_read(os.getpid(), "/proc/self/stat") or Process(os.getpid(), 0, 0, 0))
 
 
 def nonce_of(process: Process) -> bytes:
-    """For a session of that one."""
+    """A nonce for a session of that process."""
     return nonce(marked(os.urandom(RANDOM_BYTES), process.began, process.stack), home(), process.pid)
 
 
 def contained(nonce: bytes) -> int:
-    """Our number of the session's process, where that runs in a container which we can look into; else 0."""
+    """The pid, as we see it, of a session's process that runs in a container visible to us; else 0."""
     boot, _, space = home_in(nonce).partition(b" ")
     if not boot or boot != home().partition(b" ")[0]:
         return 0
@@ -104,13 +104,13 @@ def contained(nonce: bytes) -> int:
 
 
 def stack_of(pid: int) -> int:
-    """What is another number once that process has executed another program; 0 where we cannot see it."""
+    """The process's stack address, which changes at `exec`; 0 if we cannot see it."""
     process = find(pid) if _shows_our_numbers() else None
     return 0 if process is None else process.stack
 
 
 def _shows_our_numbers() -> bool:
-    """Whether /proc does, and not those of another container."""
+    """Whether /proc shows our own pid namespace, and not another container's."""
     try:
         return os.readlink("/proc/self") == str(os.getpid())
     except OSError:
@@ -123,7 +123,7 @@ def _innermost_number(pid: int) -> bytes | None:
 
 
 def lock_file(path: str) -> int:
-    """Makes it, and returns a descriptor that has a shared lock on it.
+    """Makes the file, and returns a descriptor that has a shared lock on it.
 
     Raises:
         OSError: it cannot be made or locked, and is not there.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which folder is a file's project, and which files are installed: told by what lies there, and never by what it says.
+"""Finds a file's project folder, and tells installed files from the user's own. It goes by file names, never contents.
 
-Clients ask where their objects live, and the embedded group where those live that older clients have left there.
+Clients use it to choose a namespace, and the embedded group to find the objects that older clients have left.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def project_of(file: str) -> str:
 
 
 def marked(folder: str, *, everybodys: bool) -> str | None:
-    """The nearest folder from there upwards that is a project's; `everybodys`: also one where everybody may write."""
+    """The nearest project folder from there upwards. World-writable folders count only with `everybodys`."""
     home = os.path.realpath(os.path.expanduser("~"))
     while (above := os.path.dirname(folder)) != folder:
         # A repository in a home folder holds dotfiles, and says nothing of what else lies there.
@@ -44,8 +44,8 @@ def marked(folder: str, *, everybodys: bool) -> str | None:
 
 
 def _is_everybodys(path: str) -> bool:
-    """Whether everybody may write there, as in /tmp, where anybody's `setup.py` would make all else one project. Where
-    the user's files are like that as well, it says nothing: file systems of Windows know no better.
+    """Whether the path is world-writable, like /tmp, where anybody's `setup.py` would make everything one project. If
+    the user's own file is too, as on file systems of Windows, that means nothing.
     """
     try:
         return bool(os.stat(path).st_mode & stat.S_IWOTH)

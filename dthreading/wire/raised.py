@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """How an exception is pickled, so that it comes out as it went in.
 
-Pickle by itself calls the class with `args`, which fails where `__init__` takes something else, and it leaves the cause
-behind. So an exception is copied as any other object is: made without `__init__`, and then given what it had. All that
-its pickle names is the standard library's, so released clients read it; but for classes that have a say in what they
-are given.
+Pickle calls the class with `args`, which fails if `__init__` takes something else, and it drops the cause. So an
+exception is copied like any other object: made without `__init__`, and then given its state. The pickle names only the
+standard library, so released clients read it, unless the class has its own `__setstate__` or `__setattr__`.
 
 Stored data names this module, so it cannot be renamed.
 """
@@ -18,7 +17,7 @@ from typing import Any, Final
 __all__ = ["give", "may_refuse", "reduced"]
 
 _WAYS: Final = ("__reduce__", "__reduce_ex__", "__setstate__")
-"""What a class has of its own when it says itself how it is pickled."""
+"""The methods by which a class controls its own pickling."""
 
 _OURS: Final = frozenset(
     {"args", "message", "exceptions", "__dict__", "__weakref__", "__traceback__"}
@@ -34,8 +33,8 @@ def may_refuse(cls: type[BaseException]) -> bool:
 
 
 def reduced(error: BaseException, *, with_context: bool) -> str | tuple[Any, ...]:
-    """What `__reduce_ex__` would return, with the cause, and with what it was raised during (where a traceback would
-    show that, and `with_context`).
+    """What `__reduce_ex__` would return, plus the cause and, with `with_context`, the context if a traceback would show
+    it.
     """
     links: dict[str, Any] = {}
     if error.__cause__ is not None:
@@ -58,7 +57,9 @@ def reduced(error: BaseException, *, with_context: bool) -> str | tuple[Any, ...
 
 
 def give(error: BaseException, state: tuple[Any, dict[str, Any]]) -> None:
-    """Called when the pickle is loaded: with what the class itself takes, and what it is given in any case."""
+    """Called when the pickle is loaded. `state`: that for the class's `__setstate__`, and attributes to
+    set directly.
+    """
     own, given = state
     if own is not None:
         error.__setstate__(own)
@@ -67,7 +68,7 @@ def give(error: BaseException, state: tuple[Any, dict[str, Any]]) -> None:
 
 
 def _with_links(error: BaseException, links: dict[str, Any]) -> str | tuple[Any, ...]:
-    """What the class says, and the links besides."""
+    """The class's own reduction, with cause and context added."""
     said = error.__reduce_ex__(5)
     has_own_state = _has_own(type(error), "__setstate__")
     if "__notes__" in vars(error) and not has_own_state:
@@ -88,7 +89,7 @@ def _has_own(cls: type, *names: str) -> bool:
 
 
 def _builtin(cls: type) -> Any:
-    """The built-in exception whose memory it has."""
+    """The built-in exception that determines the class's memory layout."""
     while cls.__module__ != "builtins":
         assert cls.__base__ is not None
         cls = cls.__base__
@@ -106,7 +107,7 @@ def _fields(error: BaseException) -> dict[str, Any]:
                 value = field.__get__(error)
             except AttributeError:
                 continue
-            # An OSError says its `filename` once it is given one, be it None.
+            # Skip None: an OSError prints its `filename` once that is set, even to None.
             if value is not None or cls.__module__ != "builtins":
                 found.setdefault(name, value)
     return found

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What somebody may do who has proved who he is: a role, and the namespaces that a client may use."""
+"""What an authenticated connector may do: its role, and the namespaces that it may use."""
 
 from typing import Final, NamedTuple
 
@@ -31,17 +31,17 @@ _AS: Final = {
 
 
 class Rights(NamedTuple):
-    """See above."""
+    """A role, and the namespaces that go with it."""
 
     role: str = PEER
     """"": none, and nothing is allowed."""
     namespaces: tuple[str, ...] = ()
     """Patterns, in which "*" stands for any characters. Empty: all namespaces."""
     whose: str = "the group's secret"
-    """Who has them, for the sentence that says what is missing."""
+    """The credential that gives these rights, for error messages."""
 
     def forbids(self, role: Role) -> str:
-        """Why nobody with these rights may connect as that; "" if he may."""
+        """Why these rights do not allow connecting in that role; "" if they do."""
         if not self.role:
             return f"{self.whose} is in no line of the replica's file of names (--tls-names)"
         if role in ROLES[self.role]:
@@ -49,7 +49,7 @@ class Rights(NamedTuple):
         return f"{self.whose} is for the role {self.role}, which may not {_AS[role]}"
 
     def forbids_namespace(self, namespace: str) -> str:
-        """Why he may not use that namespace; "" if he may."""
+        """Why these rights do not cover that namespace; "" if they do."""
         if not self.namespaces or any(covers(pattern, namespace) for pattern in self.namespaces):
             return ""
         return f"{self.whose} is for the namespace {' or '.join(self.namespaces)}, and not for {namespace!r}"

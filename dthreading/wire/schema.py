@@ -2,11 +2,10 @@
 """From a message class to the function that checks an unpacked frame and makes the message of it: the only place of the
 rules what a field may hold.
 
-A check that walks through a table of types costs ten times what unpacking the frame costs, and each message is checked
-on every process that it passes. So the rules are written out once for each class as straight Python (as dataclasses and
-attrs do it), from the annotations of the class, and compiled when the first message of that class comes: whoever only
-imports us compiles nothing. What the compiled text says is shown by `source`; the plain, slow form of the same rules is
-in the tests, which compare the two.
+A check that walks a table of types costs ten times as much as unpacking the frame, and every process checks each
+message that passes. So straight-line Python is generated from each class's annotations (as dataclasses and attrs do),
+and compiled when the first message of that class comes, not at import. `source` shows the generated text. The tests
+compare it with a plain, slow form of the same rules.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ __all__ = ["compiled", "source"]
 
 _EXACT: Final = frozenset({int, str, bytes, bool, float})
 _MANY_EXACT: Final = 3
-"""From so many fields of plain types on, one comparison of all types is cheaper than one for each."""
+"""From this many fields of plain types on, one comparison of all types is cheaper than one for each."""
 
 _SCALARS: Final = frozenset({*_EXACT, type(None)})
 
@@ -30,7 +29,7 @@ _SCALARS: Final = frozenset({*_EXACT, type(None)})
 def compiled(cls: type, *, natural: bool = False) -> Callable[[tuple[Any, ...]], Any]:
     """The function that takes a frame's whole array, its tag included, and returns a message of `cls`.
 
-    It raises ProtocolError for an array that is none. `natural`: all its ints are 0 to 2**63 - 1.
+    It raises ProtocolError for an invalid array. `natural`: all its ints must be 0 to 2**63 - 1.
     """
     return _made(cls, *_written(cls, natural))
 
@@ -49,7 +48,7 @@ def source(cls: type, *, natural: bool = False) -> str:
 
 
 def _written(cls: type, natural: bool, *, in_detail: bool = False) -> tuple[str, dict[str, Any]]:
-    """`in_detail`: looks at each field by itself, for the words of the error."""
+    """The source of the check, and its globals. `in_detail`: checks each field separately, for a precise error."""
     writer = _Writer(natural)
     hints = _hints(cls)
     as_expected = not in_detail and Any not in hints and sum(hint in _EXACT for hint in hints) >= _MANY_EXACT
@@ -68,18 +67,20 @@ def _written(cls: type, natural: bool, *, in_detail: bool = False) -> tuple[str,
 
 @cache
 def _in_detail(cls: type, natural: bool) -> Callable[[tuple[Any, ...]], Any]:
-    """Raises for fields that are not of the types that are expected. Compiled when the first of them come."""
+    """The check that names the field with the wrong type. Compiled when first needed."""
     return _made(cls, *_written(cls, natural, in_detail=True))
 
 
 def _hints(cls: type) -> list[Any]:
-    """The types of its fields: `get_type_hints` takes long, and is for those that are still text."""
+    """The types of its fields. `get_type_hints` is slow, so it is used only for annotations that are strings."""
     hints = list(cls.__annotations__.values())
     return list(get_type_hints(cls).values()) if any(isinstance(hint, str | ForwardRef) for hint in hints) else hints
 
 
 class _Writer:
-    """The text that is being written. Each method writes the check of one value and returns what stands for it then."""
+    """Generates a check. Each method emits the lines for one value, and returns the expression for the
+    checked value.
+    """
 
     def __init__(self, natural: bool) -> None:
         self.lines: list[str] = []
@@ -101,7 +102,7 @@ class _Writer:
         return f"v{self._variables}"
 
     def value(self, hint: Any, name: str, depth: int, owner: str = "", *, is_array: bool = False) -> str:
-        """Any value; `owner` is the message whose field it is, for the error. `is_array`: that much is known of it."""
+        """Any value. `owner`: the message whose field it is, for the error. `is_array`: it is known to be an array."""
         if hint in _EXACT:
             self.line(depth, f"if type({name}) is not {hint.__name__}:")
             text = f"{owner}{{type({name}).__name__}} where {hint.__name__} belongs"
@@ -126,8 +127,8 @@ class _Writer:
         return self._row(inner, name, depth)
 
     def message(self, cls: type, name: str, depth: int, *, tagged: bool, as_expected: bool = False) -> str:
-        """The fields of a message that is known to be an array of the right length, behind a tag or not, and perhaps to
-        have fields of the right types.
+        """The fields of a message that is known to be an array of the right length. `tagged`: a tag comes first.
+        `as_expected`: the fields' types are checked already.
         """
         self.names[cls.__name__] = cls
         hints = _hints(cls)
@@ -137,7 +138,7 @@ class _Writer:
         made = dict(zip(variables, variables, strict=True))
         owner = f"{cls.__name__}: "
         pairs = list(zip(variables, hints, strict=True))
-        # The plain ones first: a message that is not what its tag says is told by them.
+        # Scalars first: they best reveal a message that does not match its tag.
         for variable, hint in pairs:
             if hint in _EXACT and not as_expected:
                 self.value(hint, variable, depth, owner)
@@ -161,7 +162,7 @@ class _Writer:
         self.line(depth + 1, f"raise ProtocolError('{otherwise}')")
 
     def _many(self, hint: Any, name: str, depth: int, *, is_array: bool) -> str:
-        """An array of any length of the same."""
+        """An array of any length with elements of one type."""
         if not is_array:
             self.line(depth, f"if type({name}) is not tuple:")
             self.line(depth + 1, f"raise ProtocolError(f'{{type({name}).__name__}} where an array belongs')")
@@ -176,7 +177,7 @@ class _Writer:
         return f"tuple({several})"
 
     def _row(self, hints: tuple[Any, ...], name: str, depth: int) -> str:
-        """An array of a few different ones."""
+        """An array of fixed length with a type for each element."""
         variables = [self._variable() for _ in hints]
         self.line(depth, f"{', '.join(variables)}, = {name}")
         made = [self.value(hint, variable, depth) for variable, hint in zip(variables, hints, strict=True)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where this process was when it imported dthreading. It may go elsewhere before it makes its first lock."""
+"""The working directory when dthreading was imported. The process may change it before it makes its first lock."""
 
 # ruff: noqa: PTH109 - pathlib takes longer than all that is imported here
 
@@ -18,4 +18,4 @@ def _started_in() -> str:
 
 
 STARTED_IN = _started_in()
-"""The folder that relative paths are meant from, and typed text belongs to."""
+"""The base of relative paths, and the project of a program that is typed or piped in."""

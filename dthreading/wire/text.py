@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people write: the text of a file, whatever their editor has put before it; what an address is, and a path where
-one is meant.
-"""
+"""Reads what people write: text files with or without a byte-order mark, addresses and paths."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ __all__ = ["absolute", "family_of", "is_numeric", "path_meant", "rows_of", "text
 MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 LOOKED_AT: Final = 64
-"""Bytes that tell UTF-16 without a mark: every other one is zero there, since we ask for nothing but ASCII."""
+"""How many bytes are checked for UTF-16 without a mark. Our files are ASCII, so every other byte would be zero."""
 
 
 def text_of(data: bytes, errors: str = "strict") -> str:
@@ -64,7 +62,7 @@ def path_meant(address: str) -> str:
 
 
 def family_of(host: str) -> int | None:
-    """Which kind of address it is by itself, as sockets call it; None: it is a name."""
+    """The address family of a numeric host; None for a name."""
     # The `%eth0` of an IPv6 address says by which way it is reached.
     for family, address in ((socket.AF_INET, host), (socket.AF_INET6, host.partition("%")[0])):
         try:
@@ -76,5 +74,5 @@ def family_of(host: str) -> int | None:
 
 
 def is_numeric(host: str) -> bool:
-    """Whether it is an address by itself, and no name."""
+    """Whether the host is a numeric address, not a name."""
     return family_of(host) is not None

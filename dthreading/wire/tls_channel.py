@@ -3,7 +3,7 @@
 `ssl`, which takes longer to import than all else that a client needs; so this is imported for the first encrypted
 connection.
 
-What the certificate proves is `auth`'s to say: here nothing is believed.
+No certificate is trusted here: `auth` decides what it proves.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RECORD_BYTES: Final = 16384
 
 
 def client_context() -> ssl.SSLContext:
-    """For a connector that asks the secret, not the certificate, who is there."""
+    """The context for a connector that authenticates the server by the secret, not by its certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False

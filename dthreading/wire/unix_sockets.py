@@ -72,6 +72,8 @@ def peer_of(connection: socket.socket) -> Peer | None:
 
 
 def to_unix(connection: socket.socket) -> Binding:
-    """How one that we have dialed is bound. Root may do all, and is who listens before a service is started."""
+    """The binding of a Unix socket that we have dialed. Root is trusted: it listens for a service that is not started
+    yet.
+    """
     peer, user = peer_of(connection), os.geteuid()
     return UNIX if peer is None or user == 0 or peer.user in {0, user} else ANOTHERS

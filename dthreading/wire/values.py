@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue items <-> bytes. Servers carry an item's bytes and never look inside; what they order by is said beside it (see
-`priorities`).
+"""Queue items <-> bytes. Servers never look inside an item; its priority travels beside it (see `priorities`).
 
 An item's first byte says how the rest was made. msgpack where that keeps every type exactly, as decided by `type() is`
 (a list is no tuple, an IntEnum no int, a bytearray no bytes); pickle elsewhere, which only clients of the group load;
@@ -159,7 +158,7 @@ def _unpack(data: bytes, depth: int) -> Any:
 
 
 class _Newer(TypeError):
-    """The bytes are in order, and we are too old for them."""
+    """The bytes are valid, but come from a newer version."""
 
 
 def _dump(serializer: Serializer, item: object) -> bytes:

@@ -11,10 +11,10 @@ _MARK: Final = b"large item "
 
 
 def voucher_of(fresh: bytes) -> bytes:
-    """A new one, of so many random bytes."""
+    """A new voucher, made of RANDOM_BYTES random bytes."""
     return _MARK + fresh
 
 
 def is_voucher(item: bytes) -> bool:
-    """Whether that item is one."""
+    """Whether that item is a voucher."""
     return len(item) == len(_MARK) + RANDOM_BYTES and item.startswith(_MARK)

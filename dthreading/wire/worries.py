@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The one list of what somebody should look at in a replica, each with what to do about it.
 
-It is made of what a replica says of itself when it is asked for its status. `dthreading status` prints it, the replica
-logs each worry when it begins and when it ends, and its metrics count them by kind, for an alert each. Replicas of
-former versions say less, and so have fewer.
+It is derived from a replica's status. `dthreading status` prints it, the replica logs each worry when it begins and
+ends, and its metrics count them by kind, for one alert each. Older replicas report less, and so have fewer.
 """
 
 from __future__ import annotations
@@ -21,20 +20,20 @@ if TYPE_CHECKING:
 __all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
 
 ENDS_SOON_S: Final = 14 * 86400
-"""So long before its end a certificate or a grant is spoken of."""
+"""How long before it expires a certificate or a grant is warned about."""
 
 ROOM_BYTES: Final = 100_000_000
 """What a replica's log may take until its next snapshot has replaced it, with some to spare."""
 
 SNAPSHOTS: Final = 2
-"""So many times the newest snapshot has to fit beside it: the next one, which is larger perhaps."""
+"""The free space needed, in multiples of the newest snapshot: the next one may be larger."""
 
 UNKNOWN_ID: Final = "ID"
-"""Stands for that of a member where replicas do not say it; `dthreading members list` does."""
+"""Stands for a member's id where replicas do not report it; `dthreading members list` shows it."""
 
 
 class Kind(StrEnum):
-    """As metrics and alerts call them."""
+    """The kinds of worries, as metrics and alerts name them."""
 
     NO_GROUP = auto()
     NO_LEADER = auto()
@@ -62,7 +61,7 @@ class Worry(NamedTuple):
 
 
 def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
-    """Those of the replica that says this of itself."""
+    """The worries of the replica with this status."""
     yield from _of_group(status) if status["cluster"] else _of_outsider(status)
     yield from _of_machine(status, now_s)
     if broken := status.get("broken"):
@@ -78,7 +77,7 @@ def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
 
 
 def _of_outsider(status: dict[str, Any]) -> Iterator[Worry]:
-    """Of one that is in no group."""
+    """The worries of a replica that is in no group."""
     address = status["address"]
     over = f"{address} has its place in the group"
     if replica := status.get("disk_lost"):
@@ -135,7 +134,7 @@ def _why_leaderless(status: dict[str, Any]) -> str:
 
 
 def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
-    """What is wrong around a replica that may be well itself."""
+    """Worries about the replica's certificate and disk."""
     address = status["address"]
     if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program made into modules and classes. Each has modules of its own, so two texts of one module can live side by
-side.
-"""
+"""Loads a program into modules and classes. Each program gets its own modules, so two versions of one can coexist."""
 
 from __future__ import annotations
 
@@ -32,7 +30,7 @@ _PURE: Final = frozenset({
     "abc", "bisect", "collections", "contextlib", "copy", "dataclasses", "decimal", "dthreading", "enum", "fractions",
     "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "re", "statistics", "string", "typing",
 })  # fmt: skip
-"""Modules that know neither time nor chance."""
+"""Modules that depend on neither time nor randomness."""
 
 _CONSTANT: Final = frozenset({list, dict, set})
 _CACHED: Final = type(cache(len))
@@ -40,7 +38,7 @@ _CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace,
 
 
 class _Constant:
-    """Stands in a class in the place of a list, dict or set with a name in capitals."""
+    """Replaces an upper-case list, dict or set in a class, and returns a copy at each access."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
@@ -50,13 +48,13 @@ class _Constant:
 
 
 class Loaded:
-    """One program. Whatever its text raises is raised.
+    """One loaded program. The constructor raises whatever the program's code raises.
 
     Args:
         data: what `Program.encode` gave.
-        clock: what it takes for the time.
+        clock: the time that its code sees.
         dates: see `stand_ins`.
-        is_alone: nothing else lives in this process, so libraries may find its modules in `sys.modules`.
+        is_alone: whether the host has this process to itself, so that its modules may go into `sys.modules`.
 
     """
 
@@ -64,14 +62,14 @@ class Loaded:
         program = Program.decode(data)
         self.digest = program.digest
         self.is_pure = True
-        """Whether it does the same whenever it is asked the same."""
+        """Whether it is deterministic, as far as its imports show."""
         self.modules: dict[str, ModuleType] = {}
         self._is_alone = is_alone
         self._stand_ins = stand_ins(clock, dates=dates)
         self._builtins = {**vars(builtins), "__import__": self._import, "hash": stable_hash}
         self._builtins |= {"$copy": constant_copy, "$constant": Data({}).loads}
         self.codes: dict[tuple[str, str], list[CodeType]] = {}
-        """By module and qualified name, all functions that stand in its text."""
+        """The code of all its functions, by module and qualified name."""
         if program.parts:
             self._run([(part.module, _compiled(part.module, part.tree)) for part in program.parts])
         else:
@@ -89,11 +87,11 @@ class Loaded:
             self.things |= {f"{name}.{own}": one for own, one in vars(module).items() if not own.startswith("_")}
         self.names = {id(one): name for name, one in reversed(self.things.items())}
         self.outside = dict(self._outside())
-        """What could change and is on no `self`, by where it is."""
+        """Mutable state outside of any instance, by its path."""
         self.constants = {name: one for name, one in self.outside.items() if self._is_unique(one)}
-        """Those of them that no copy is equal to, `IDLE = State()` say: `self` keeps them by name, as of an enum."""
+        """The part of `outside` that compares by identity, such as `IDLE = State()`. Images refer to these by name."""
 
-    # --- running its text
+    # --- running its code
 
     def _run(self, parts: list[tuple[str, CodeType]]) -> None:
         for name, code in parts:
@@ -103,7 +101,7 @@ class Loaded:
             for inner in _codes(code):
                 self.codes.setdefault((name, inner.co_qualname), []).append(inner)
         self.enter()
-        while parts:  # where texts need each other, a statement may stand before what it builds on
+        while parts:  # with circular uses, a statement may come before what it needs
             later, errors = [], []
             for name, code in parts:
                 try:
@@ -125,7 +123,7 @@ class Loaded:
         return builtins.__import__(name, names, inner, wanted, level)
 
     def enter(self) -> None:
-        """Its code runs next."""
+        """Called before its code runs: puts its modules into `sys.modules`, if `is_alone`."""
         for name, module in self.modules.items() if self._is_alone else ():
             if getattr(sys.modules.get(name), "__spec__", None) is None and name not in {"__main__", READY}:
                 sys.modules[name] = module
@@ -156,7 +154,7 @@ class Loaded:
             owner, _, name = path.rpartition(".")
             setattr(self.classes[owner], name, self.data.loads(value))
         for cls in self.classes.values():
-            if type(cls) in {type, ABCMeta} and not hasattr(cls, "__class_getitem__"):  # its `Generic[T]` has not come
+            if type(cls) in {type, ABCMeta} and not hasattr(cls, "__class_getitem__"):  # `Generic[T]` was stripped
                 cls.__class_getitem__ = classmethod(lambda cls, _: cls)  # type: ignore[attr-defined]
             for name, value in [*vars(cls).items()]:
                 if type(value) in _CONSTANT and name.isupper():
@@ -187,7 +185,7 @@ class Loaded:
                             yield f"the variable {variable} around {name}()", cell
 
     def _changeable(self, path: str, value: Any, *, is_copied: bool = False) -> Iterator[tuple[str, Any]]:
-        """That value, unless it is a library's own matter; of a constant the instances in it, which no copy copies."""
+        """Yields the value if it is mutable and not a library's. For a copied constant, yields the instances in it."""
         if type(value) is tuple or (is_copied and type(value) in _CONSTANT):
             items = value.items() if type(value) is dict else () if type(value) is set else enumerate(value)
             for at, (key, one) in enumerate(items):
@@ -205,7 +203,7 @@ class Loaded:
         return kind.__module__ in self.modules and kind.__eq__ is object.__eq__
 
     def place_of(self, error: BaseException) -> tuple[str, int]:
-        """The module and line of its own text where that was raised, or passed last."""
+        """The module and line of the innermost frame of the traceback that is in this program."""
         place, trace = ("", 0), error.__traceback__
         while trace is not None:
             if trace.tb_frame.f_builtins is self._builtins:
@@ -220,7 +218,7 @@ def _compiled(module: str, tree: Any) -> CodeType:
 
 
 def _ready_made() -> CodeType:
-    """The module as it is installed here. To import it would bring all that a client needs."""
+    """The code of `ready`, as installed here. Importing it would load the whole client."""
     file = os.path.join(sys.modules["dthreading"].__path__[0], "objects", "ready.py")  # noqa: PTH118
     code = SourceFileLoader(READY, file).get_code(READY)
     assert code is not None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A host without its I/O: takes what a leader says, and says for one object at a time what has come of it."""
+"""A host without its I/O: takes the leader's messages, and runs their calls in batches, one object at a time."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from replicas.classes.library import Clock
 __all__ = ["Host"]
 
 PROGRAMS_KEPT: Final = 64
-"""So many classes stay loaded for their next objects."""
+"""The most programs that stay loaded for later objects."""
 
 
 class _Run:
-    """One object, from what the log had of it."""
+    """One object in this host, starting from its state in the log."""
 
     def __init__(self, number: int, stored: Stored) -> None:
         self.number, self.name = number, stored.name
@@ -31,18 +31,18 @@ class _Run:
         self.written_by = stored.written_by
         self.instance: Instance | None = None
         self.refusal: tuple[Any, ...] = ()
-        """Why there is none: the step and the value that each call gets."""
+        """If there is no instance, the step and value with which each call is answered."""
         self.pending: deque[tuple[Any, ...]] = deque()
         self.pending += [(Word.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
 
 
 class Host:
-    """See above.
+    """Runs the objects that a leader has given to one host process.
 
     Args:
-        clock: what classes take for the time.
-        begins: is told what runs next: the run, the key, and the object's name.
-        is_alone: it is a process of its own, whose clock is the machine's.
+        clock: the time that classes see.
+        begins: called before any user code runs, with the run, the key and the object's name.
+        is_alone: whether the host has its own process, and uses the machine's clock.
 
     """
 
@@ -55,7 +55,7 @@ class Host:
         self._told_ms = 0
 
     def step(self, message: tuple[Any, ...]) -> None:
-        """A word of the leader."""
+        """Takes a message from the leader."""
         word, number, self._told_ms, about = message
         if word == Word.LOAD:
             self._runs[number] = self._busy[number] = _Run(number, Stored(*about))
@@ -63,7 +63,7 @@ class Host:
             self._runs.pop(number, None)
             self._busy.pop(number, None)
         elif (run := self._runs.get(number)) is not None:
-            if word == Word.GONE:  # before anything else is run: it would not count
+            if word == Word.GONE:  # at once: to run that call would be in vain
                 run.pending = deque([one for one in run.pending if one[:2] != (Word.CALL, *about)])
                 if run.instance is not None:
                     run.instance.gone(*about)
@@ -126,7 +126,7 @@ class Host:
     # --- from the log to an instance
 
     def _load(self, run: _Run, stored: Stored) -> bool:
-        """Whether the state is another one than the log has."""
+        """Makes the run's instance. Returns whether its state differs from that in the log."""
 
         def begins(key: Key) -> None:
             self._key = key
@@ -168,7 +168,7 @@ class Host:
                 raise Refusal("class_mismatch", why, False) from None
             except MemoryError:
                 raise
-            except BaseException as error:  # noqa: BLE001 - whatever the user's text raises
+            except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
                 raise Refusal("class_mismatch", f"its class cannot be made: {error!r}"[:500], True) from None
             if len(self._programs) >= PROGRAMS_KEPT:
                 del self._programs[next(iter(self._programs))]
@@ -177,7 +177,7 @@ class Host:
 
     @staticmethod
     def _upgraded(loaded: Loaded, version: int, stored: Stored) -> Image:
-        """The instance of that class: made, or restored and brought up to its version. It is captured."""
+        """Makes the instance, or restores and upgrades it, and captures its state."""
         loaded.enter()
         image, old = Image(loaded), stored.written_by[0]
         if not (stored.image or stored.rows):
@@ -197,7 +197,7 @@ class Host:
                 _complete(image.me, loaded, stored.made_of)
         except MemoryError:
             raise
-        except BaseException as error:  # noqa: BLE001 - whatever the user's text raises
+        except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
             module, line = loaded.place_of(error)
             place = f" ({module}, line {line})" if line else ""
             raise Refusal("class_mismatch", f"{doing} {error!r}"[:500] + place, True) from None
@@ -207,7 +207,7 @@ class Host:
 
 
 class _NotMade(Exception):
-    """`__init__` has raised something; the arguments are what its caller hears."""
+    """`__init__` has raised; the arguments are the error for its caller."""
 
 
 def _made(loaded: Loaded, made_of: bytes) -> Any:
@@ -221,7 +221,7 @@ def _made(loaded: Loaded, made_of: bytes) -> Any:
 
 
 def _complete(me: Any, loaded: Loaded, made_of: bytes) -> None:
-    """A class was edited, and does not say how to take a state over: it gets what its `__init__` makes besides."""
+    """Adds the attributes that a new `__init__` makes, when the class was edited and `upgrade` does not apply."""
     with contextlib.suppress(_NotMade, TypeError):  # it takes other arguments now, or has no `__dict__`
         for name, value in vars(_made(loaded, made_of)).items():
             vars(me).setdefault(name, value)

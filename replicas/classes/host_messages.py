@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a leader and its hosts say to each other, and what of it goes into the log.
+"""The messages between a leader and its hosts, some of which go into the log.
 
-A leader says `(word, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
+A leader sends `(word, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
 """
 
 from __future__ import annotations
@@ -21,25 +21,26 @@ __all__ = [
 ]  # fmt: skip
 
 Key: TypeAlias = tuple[int, int, int]
-"""Names a call: session, call slot, number. With session 0, something that nobody has called."""
+"""Names a call: session, call slot, number. Session 0 marks work that has no caller."""
 
 MAKING: Final[Key] = (0, 0, 0)
-"""The class is loaded, and the instance made, restored or upgraded."""
+"""The key while the class is loaded and the instance is made, restored or upgraded."""
 AT: Final[Key] = (0, 1, 0)
-"""What is marked with `@at`."""
+"""The key of an `@at` method."""
 LEFT: Final = (0, 2)
-"""With a session behind it: what is marked with `@left`."""
+"""Followed by a session, the key of a `@left` method."""
 
 BOARD: Final = struct.Struct("=5Q")
-"""What a host runs, in memory that it shares with its replica: a serial, the run, the key. After a crash nobody else
-could tell."""
+"""What a host is running, in memory that it shares with its replica: a serial, the run, the key. After a crash this
+tells the replica which call was at fault.
+"""
 
 READ_BYTES: Final = 64 * 1024
-"""What a pipe holds. For a much larger buffer each read would map memory."""
+"""The capacity of a pipe. With a much larger buffer each read would map memory."""
 
 
 class Word(IntEnum):
-    """What a leader says, and what it is about. Those that say so also stand in a journal."""
+    """The kinds of a leader's messages, each with its payload. Some also occur in journals (see `legacy_objects`)."""
 
     TIME = 0
     """Milliseconds since 1970: in a journal alone."""
@@ -53,12 +54,12 @@ class Word(IntEnum):
     LEFT = 5
     """A session that has ended. Also in a journal."""
     RING = 6
-    """Guards are to be asked again; and whether what is due is to be done."""
+    """Evaluate the guards again. The payload: whether to run the `@at` methods that are due."""
     CLASS = 7
     """Version and program: in a journal alone, as the next two."""
     RESET = 8
     WAITING = 9
-    """Key, method and arguments of one who waited before the journal began."""
+    """Key, method and arguments of a call that was waiting before the journal began."""
 
 
 class Step(IntEnum):
@@ -83,7 +84,7 @@ class Stored(NamedTuple):
     version: int
     made_of: bytes
     written_by: tuple[int, str]
-    """Version and digest of the class that has left the state."""
+    """Version and digest of the class that wrote the state."""
     image: bytes
     tables: dict[int, dict[int, bytes]]
     rows: Any
@@ -98,9 +99,9 @@ class Change(NamedTuple):
 
     written_by: tuple[int, str]
     is_as_made: bool
-    """Making it anew would give the same, unless an earlier change has said otherwise."""
+    """Whether the state equals that of a new object, unless an earlier change has said otherwise."""
     hunks: Any
-    """(start, end, bytes), in order: what stands in the image instead."""
+    """(start, end, bytes), in order: replacements in the image."""
     tables: dict[int, dict[int, bytes | None] | None]
     """Entries by table and number; None: it is gone."""
 
@@ -118,18 +119,18 @@ class Done(NamedTuple):
     due_ms: int | None
     """When an `@at` method is due."""
     asks_again: bool
-    """Somebody waits at a guard that may hold though nothing changes."""
+    """Whether a caller waits at a guard that may become true without a change, by the time for instance."""
     listens: bool
-    """The class has a `@left` method."""
+    """Whether the class has a `@left` method."""
     trouble: str
-    """What went wrong last where no caller could be told."""
+    """The last error that had no caller to report it to."""
 
 
 class Failed(NamedTuple):
-    """A host is not to be used any more."""
+    """A host has become unusable."""
 
     run: int
-    """Whose fault it is; 0: nobody's."""
+    """The run that was at fault; 0: none."""
     key: Key
     code: str
     why: str
@@ -145,13 +146,13 @@ def unpack(data: bytes | bytearray) -> Any:
 
 
 def frame(message: Any) -> bytes:
-    """As it travels."""
+    """The message with its length prefix."""
     body = pack(message)
     return len(body).to_bytes(8, "big") + body
 
 
 def frames(held: bytearray) -> Iterator[Any]:
-    """The messages that have come whole; they are taken out."""
+    """Removes the complete messages from the buffer, and yields them."""
     while len(held) >= 8 and len(held) >= (end := 8 + int.from_bytes(held[:8], "big")):
         yield unpack(held[8:end])
         del held[:end]

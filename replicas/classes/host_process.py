@@ -24,13 +24,13 @@ from replicas.classes.library import Clock
 __all__ = ["main"]
 
 MEMORY_SHARE: Final = 4
-"""A host may take a quarter of the machine's memory: its replica has all that it keeps once more."""
+"""A host may take a quarter of the machine's memory, since its replica holds another copy of all state."""
 
 _PR_SET_PDEATHSIG: Final = 1
 
 
 class _Lines(io.TextIOBase):
-    """Stands in the place of `sys.stdout` or `sys.stderr`: each line says whose it is."""
+    """Replaces `sys.stdout` or `sys.stderr`, and prefixes each line with the name of the running object."""
 
     whose = ""
 
@@ -48,7 +48,7 @@ class _Lines(io.TextIOBase):
 
 
 def main(told: int, says: int, board_number: int, path: list[str]) -> None:
-    """Serves until its replica has gone. `path`: where the program that brought the classes has its packages."""
+    """Serves until its replica has gone. `path`: the `sys.path` of the program that registered the classes."""
     board, answers, news = mmap.mmap(board_number, BOARD.size), os.fdopen(says, "wb"), select.poll()
     news.register(told, select.POLLIN)
     os.set_inheritable(told, False)
@@ -61,7 +61,7 @@ def main(told: int, says: int, board_number: int, path: list[str]) -> None:
         BOARD.pack_into(board, 0, next(serials), run, *key)
 
     clock = Clock(time.time, slack_s=0.002)
-    time.monotonic = clock.time  # what a library keeps of it on `self` has to mean the same in the next host
+    time.monotonic = clock.time  # a time stored on `self` must mean the same in the next host
     host, held, pid = Host(clock, begins, is_alone=True), bytearray(), os.getpid()
     while os.getpid() == pid:  # a method may fork
         begins(0, MAKING, "")
@@ -75,11 +75,11 @@ def main(told: int, says: int, board_number: int, path: list[str]) -> None:
         if host.due:
             answers.write(frame(host.take()))
             answers.flush()
-    os._exit(0)  # whatever threads a method has left
+    os._exit(0)  # without waiting for threads that a method has started
 
 
 def _settle_in(path: list[str]) -> None:
-    """Whatever goes wrong here, the replica is not to suffer."""
+    """Limits this process so that it cannot harm or outlive the replica, and redirects its output."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     most = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE
     with contextlib.suppress(ValueError):  # it is lower already

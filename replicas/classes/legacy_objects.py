@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects as machine version 2 has left them, whose replicas ran each method themselves: a snapshot has their state as
-rows, and the log behind it their calls, which are run once more here, each at its time.
+"""Converts objects of machine version 2, whose replicas ran each method themselves. A snapshot has their state as rows,
+and the log after it has their calls (the *journal*), which are replayed here, each at its original time.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _TYPES: Final = {cls.__name__: cls for cls in (int, float, str, bytes, bool, lis
 
 
 class Past(NamedTuple):
-    """What a journal comes to."""
+    """The result of replaying a journal."""
 
     stored: Stored
-    """The same one, where there is no journal."""
+    """The resulting state; the very same object if there was no journal."""
     steps: list[tuple[int, Key, Any]]
-    """For those of its calls that still wait in the log."""
+    """The outcomes of the journal's calls that the log still has as waiting."""
 
 
 def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goes_on: Callable[[], None]) -> Past:
@@ -40,7 +40,7 @@ def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goe
     Args:
         stored: the object.
         upgraded: makes the instance of a class and version from a state.
-        goes_on: is told that it does not hang.
+        goes_on: called now and then, to show that the replay makes progress.
 
     """
     if not stored.journal:
@@ -61,7 +61,7 @@ class _Replay:
         self._class = stored.version, stored.program
         self._instance: Instance | None = None
         self._waiting: dict[Key, tuple[str, bytes]] = {}
-        """Who waits, while there is no instance."""
+        """The waiting calls, while there is no instance."""
         self._still = {key for key, _ in stored.waiting}
         self._steps: dict[Key, tuple[int, Key, Any]] = {}
 
@@ -104,7 +104,7 @@ class _Replay:
                 image = self._upgraded(Loaded(program, self._clock, dates=True), version, self._stored)
             except MemoryError:
                 raise
-            except Exception:  # noqa: BLE001 - as then: its callers have heard of it, and nothing has changed
+            except Exception:  # noqa: BLE001 - it failed originally too, and changed nothing
                 return None
             self._instance = Instance(image, self._clock, lambda _: self._goes_on())
             for key, payload in self._waiting.items():
@@ -128,7 +128,7 @@ class _Replay:
 
 
 def restored(rows: Any, loaded: Loaded) -> Any:
-    """The instance that these rows stand for: one for each thing that can change, the instance first."""
+    """Rebuilds an instance from its rows: one row for each mutable object, the instance's first."""
     things: list[Any] = []
     contents: list[list[Any]] = []
     for kind, *values in rows:
@@ -161,7 +161,8 @@ def restored(rows: Any, loaded: Loaded) -> Any:
                 return _TYPES.get(name) or loaded.things[name]
         return loaded.data.loads(value[1])
 
-    # What asks things for their hashes is filled last, and from the end: a thing stands behind what refers to it.
+    # Containers that hash their contents are filled last, and in reverse, since an object comes after what refers to
+    # it.
     ranks = [
         2 if isinstance(one, dict | set) else _has_frozen(values) for one, values in zip(things, contents, strict=True)
     ]

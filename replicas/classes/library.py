@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The few modules that a class finds otherwise than in any program, so that what it keeps means the same in the next
-host: one clock for all, one hash of a text, counters that can be pickled.
+"""Replacements for a few standard modules, so that a class's state means the same in the next host: one clock for all
+purposes, a stable hash of strings, and counters that can be pickled.
 
 Stored data names this module, so it cannot be renamed.
 """
@@ -23,11 +23,11 @@ _SHARED: Final = frozenset({list, dict, set, tuple})
 
 
 class Clock:
-    """The time of day, but never earlier than it was, here or under a former leader.
+    """The time of day, but it never goes back, not even across a change of leader.
 
     Args:
-        own: the machine's.
-        slack_s: by so much a leader's time, which is rounded, may be ahead of that and mean the same.
+        own: the machine's clock.
+        slack_s: how far the leader's rounded time may be ahead of `own` without moving this clock.
 
     """
 
@@ -36,7 +36,7 @@ class Clock:
         self._ahead_s = self._last = 0.0
 
     def told(self, now_ms: int) -> None:
-        """It is at least so late."""
+        """Advances the clock to at least this time."""
         self._ahead_s = max(self._ahead_s, now_ms / 1000 - self._own() - self._slack_s)
 
     def time(self) -> float:
@@ -45,7 +45,7 @@ class Clock:
         return self._last
 
     def time_ms(self) -> int:
-        """What was told in milliseconds comes back as that."""
+        """The time in milliseconds, rounded so that a value given to `told` comes back unchanged."""
         return int(self.time() * 1000 + 0.01)
 
     def time_ns(self) -> int:
@@ -84,7 +84,9 @@ class Cycle:
 
 
 def stand_ins(clock: Clock, *, dates: bool) -> dict[str, ModuleType]:
-    """Those modules, by name. `dates`: the clock is not the machine's, so `datetime.now()` has to ask it, too."""
+    """The replacement modules, by name. `dates`: the clock is not the machine's, so `datetime.now()` has
+    to use it too.
+    """
 
     def seconds() -> float:
         return clock.time()
@@ -117,7 +119,7 @@ def _like(name: str, original: str, **instead: Any) -> ModuleType:
 
 
 def _dates(clock: Clock) -> dict[str, type]:
-    """Classes that make real dates, and ask that clock."""
+    """Stand-ins for `datetime` and `date` that use this clock, and make instances of the real classes."""
 
     class Standing(type):
         def __instancecheck__(cls, value: object) -> bool:
@@ -144,7 +146,7 @@ def _dates(clock: Clock) -> dict[str, type]:
 
 
 def stable_hash(value: Any, /) -> int:
-    """`hash`, where Python salts that of a text for each process. Inside `__hash__` it has to be Python's own."""
+    """`hash` without the per-process salt of strings. Inside `__hash__` it is Python's own, as dicts require."""
     return builtins.hash(value) if sys._getframe(1).f_code.co_name == "__hash__" else _hashed(value)  # noqa: SLF001
 
 
@@ -158,7 +160,7 @@ def _hashed(value: Any) -> int:
 
 
 def constant_copy(value: Any) -> Any:
-    """What a method gets of a constant list, dict or set."""
+    """A copy of a constant list, dict or set, including the containers in it."""
     kind = type(value)
     if kind not in _SHARED:
         return value

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a class lets its callers do: its methods with their guards, and what is called by itself."""
+"""Looks up the methods of a class, with their guards, and its `@at` and `@left` methods."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Method", "Methods"]
 
 
 class _Function:
-    """One that is given a value for each of its parameters."""
+    """A function that is called with a list of one value for each parameter."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.function = function
@@ -43,7 +43,7 @@ class _Function:
 
 
 class Method(_Function):
-    """One that can be called."""
+    """A method and its guard."""
 
     def __init__(self, name: str, function: Callable[..., Any]) -> None:
         super().__init__(function)
@@ -55,14 +55,14 @@ class Method(_Function):
         """Which of its arguments the guard takes."""
 
     def values(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> list[Any]:
-        """One value for each parameter, of a call as a text writes it."""
+        """Binds ordinary arguments to one value for each parameter."""
         bound = inspect.Signature(self.parameters).bind(*arguments, **named)
         bound.apply_defaults()
         return list(bound.arguments.values())
 
 
 class Methods:
-    """All of one class."""
+    """The methods of one class."""
 
     def __init__(self, cls: type) -> None:
         self._cls = cls
@@ -72,7 +72,9 @@ class Methods:
         self.at = [one for one in marked if "at" in vars(one)]
 
     def find(self, name: str, *, private: bool = False) -> Method:
-        """The method of that name, or with "=" behind it the setter; raises Refusal where a caller has none."""
+        """The method of that name; for "name=", the property's setter. Raises Refusal if callers have no
+        such method.
+        """
         method = self._found.get(name)
         if method is None and (function := self._function(name)) is not None:
             method = self._found[name] = Method(name, function)

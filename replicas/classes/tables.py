@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Large dicts, kept entry by entry. A table knows which entries somebody has had in his hands since the last image, and
-only those are pickled again.
+"""Large dicts, stored entry by entry. A *table* tracks which entries were accessed since the last image, and only those
+are pickled again.
 
-That is right for an entry that shares nothing changeable with the rest of the object. One that does is *resident*: it
-is pickled with the rest, each time. Which is which is seen by counting references, the one thing here that relies on
-CPython.
+That works for an entry that shares nothing mutable with the rest of the object. One that does is *resident*: it is
+pickled with the rest, each time. Reference counts tell the two apart, the one thing here that relies on CPython.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ class _Row(NamedTuple):
 
 
 class Book:
-    """What is known of one table."""
+    """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since."""
 
     def __init__(self, table: Any, base: Any, number: int) -> None:
         self.table, self.base, self.number = table, base, number
         self.rows: dict[Any, _Row] = {}
         self.mutable: set[Any] = set()
-        """Keys whose values may change unseen."""
+        """Keys whose values can change in place, so that reading one counts as touching it."""
         self.resident: dict[Any, None] = {}
         self.touched: dict[Any, None] = {}
         """Keys of entries that may have changed; those that are new stand in their order."""
@@ -47,7 +46,7 @@ class Book:
         self._serial = 0
         self._prepared: dict[Any, _Row] = {}
 
-    # --- to an image, in two steps, between which the rest of the object may turn out not to be fit for one
+    # --- to an image, in two phases, since pickling the rest of the object may fail in between
 
     def prepare(self, dumps: Callable[[Any], bytes], root: object) -> int:
         """Pickles what was touched; returns how many bytes of it are new."""
@@ -66,7 +65,7 @@ class Book:
         return size
 
     def residents(self) -> list[tuple[int, Any, Any]]:
-        """Serial, key and value of those that the image itself is to hold."""
+        """Serial, key and value of the resident entries, which the image itself holds."""
         rows = [self.rows[key] for key in self.resident if key not in self.gone and key not in self._prepared]
         rows += [row for row in self._prepared.values() if not row.piece]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
@@ -94,7 +93,7 @@ class Book:
             self.resident[row.key] = None
 
     def _is_alone(self, key: Any, root: object) -> bool:
-        """Whether nobody but the table refers to any part of that value which can change."""
+        """Whether only the table refers to the mutable parts of that value."""
         if is_immutable(self.base.__getitem__(self.table, key)):
             return True
         # An empty list shows how many references the counting itself makes, on this interpreter.
@@ -106,7 +105,7 @@ class Book:
     # --- and back
 
     def fill(self, pieces: dict[int, bytes], residents: Any, loads: Callable[[bytes], Any]) -> None:
-        """Makes the table what an image says."""
+        """Loads the table from an image."""
         held = {serial: (key, value) for serial, key, value in residents}
         self.base.clear(self.table)
         self.rows, self.mutable, self.resident, self.touched, self.gone = {}, set(), {}, {}, set()
@@ -117,7 +116,7 @@ class Book:
         self._serial, self._prepared = max(self._serial, max(pieces, default=0)), {}
 
     def undo(self, residents: Any, loads: Callable[[bytes], Any]) -> None:
-        """Makes it what the last image says, of which these are the residents, loaded anew."""
+        """Rolls back to the last image. `residents`: that image's resident entries, freshly loaded."""
         table, base, rows = self.table, self.base, self.rows
         if not all(map(is_immutable, self.resident)):
             self.fill({row.serial: row.piece for row in rows.values()}, residents, loads)
@@ -130,7 +129,7 @@ class Book:
                 base.__delitem__(table, key)
         for _, key, value in residents:
             base.__setitem__(table, key, value)
-        if any(key in rows for key in self.gone):  # what comes back has to stand where it stood
+        if any(key in rows for key in self.gone):  # restore the order of deleted entries
             values = dict(dict.items(table))
             base.clear(table)
             for key in rows:
@@ -139,8 +138,8 @@ class Book:
 
 
 def _parts(start: list[Any], root: object) -> tuple[list[Any], dict[int, int]]:
-    """All that can change below `start`, its last element first, and how often each is referred to from there. Nothing
-    where it leads to what is no part of one entry.
+    """The mutable objects reachable from the value in `start`, after its probe, and the references to each from among
+    them. Empty if they lead to the instance, a table or a function.
     """
     value, probe = start
     parts, inside = [probe, value], {id(probe): 1, id(value): 1}
@@ -159,7 +158,7 @@ def _parts(start: list[Any], root: object) -> tuple[list[Any], dict[int, int]]:
 
 
 class _Values(ValuesView[Any]):
-    """Hands out each by itself, so that the table knows which."""
+    """Reads each value through `__getitem__`, so that the table sees the access."""
 
     _mapping: Any
 
@@ -175,7 +174,7 @@ class _Items(ItemsView[Any, Any]):
 
 
 class Table:
-    """What a table has in common with all others. It does as the dict that it stands for, but that `type()` knows."""
+    """The base of all tables. A table behaves like the dict that it replaces; only `type()` tells them apart."""
 
     __slots__ = ()
 
@@ -187,7 +186,7 @@ class Table:
 
     @classmethod
     def made(cls, number: int) -> Any:
-        """An empty one."""
+        """Makes an empty table."""
         table = cls.base.__new__(cls)
         table.book = Book(table, cls.base, number)
         return table
@@ -276,7 +275,7 @@ def _move_to_end(self: Any, key: Any, last: bool = True) -> None:
 
 
 def _missing(self: Any, key: Any) -> Any:
-    """Newer interpreters put the default in without a word to `__setitem__`."""
+    """Newer interpreters insert the default without calling `__setitem__`."""
     if self.default_factory is None:
         raise KeyError(key)
     value = self[key] = self.default_factory()
@@ -289,4 +288,4 @@ def _table_class(base: type) -> Any:
 
 
 TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}
-"""By the name of what it stands for, the class of each kind."""
+"""The table classes, by the name of the dict class that each replaces."""

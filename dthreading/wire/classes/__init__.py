@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Users' classes as they travel: what clients and the hosts beside a leader both know of them.
 
-`syntax_trees` turns a class's syntax tree into bytes and back, `program` puts all that a class needs together.
-`marks` are its decorators. `data` carries arguments, answers and errors, with `pickled` for the answers that
-are no data. `instance_parts` takes instances apart for both.
+`syntax_trees` serializes a class's syntax tree, and `program` bundles it with all that it needs. `marks` has the
+decorators. `data` serializes arguments, answers and errors; `pickled` does so for answers that are not plain data.
+`instance_parts` takes instances apart for both.
 """

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Arguments, answers and errors of replicated classes <-> bytes: plain data, and instances of the classes that came
-along. What comes out is equal to what was put in, not identical with it, and nothing is run to make it.
+"""Arguments, answers and errors of replicated classes <-> bytes: plain data, and instances of the classes that are
+bundled with the replicated one. A decoded value is an equal copy, and no user code runs to make it.
 
-msgpack does what it can by itself. All else travels as a tag and its parts. An answer that is no data is a pickle,
-which only callers load.
+Values that msgpack cannot represent travel as a tag and their parts. An answer that is not plain data is pickled, and
+only callers load it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ from dthreading.wire.limits import INT_BYTES_MAX
 __all__ = ["MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of"]
 
 MARK_MEMBER: Final = "it"
-"""`MISSING = object()` of a module is the only member of an enum in a host: itself, and can travel."""
+"""In a host, a module's sentinel (`MISSING = object()`) is the only member of an enum, so it keeps its identity on the
+wire.
+"""
 
 NESTING_MAX: Final = 40
 """How deep tuples, sets and instances may nest: each of them is packed inside the one around it, on the C stack."""
@@ -44,25 +46,25 @@ _TAGGED: Final = 3
 _PICKLE: Final = 4
 
 _ERROR: Final = "$"
-"""Among the attributes of an error: all of it, pickled, where the rest is not all that there is to say."""
+"""The key, among an error's attributes, of the whole error pickled; the other attributes may not describe it fully."""
 
 _MAPS: Final[dict[str, Any]] = {"object_pairs_hook": dict} if msgpack.Unpacker.__module__ == "msgpack.fallback" else {}
-"""msgpack in pure Python cannot read maps whose keys are members of a StrEnum, unless it leaves it to others."""
+"""The pure-Python msgpack needs this hook to read maps whose keys are members of a StrEnum."""
 
 _SLACK_BYTES: Final = 8
-"""By how much an int may be longer than one that a client sends: objects add them up."""
+"""How much longer an int may be than a client's largest, since objects add them up."""
 
 
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
-"""What is data by itself."""
+"""The types that are plain data and contain nothing else."""
 
 
 class NotPlain(TypeError):
-    """Something that is no data; the text says what it is."""
+    """A value is not plain data; the message says what it is."""
 
 
 class Iterated(tuple[Any, ...]):
-    """What an iterator has given: it arrives as one."""
+    """The items of an exhausted iterator. The receiver gets an iterator again."""
 
     __slots__ = ()
 
@@ -80,7 +82,7 @@ def _of_a_timezone(value: Any) -> tuple[Any, ...]:
 
 
 def _of_a_clock(tag: str) -> Writer:
-    """For datetimes and times. Their text has neither the fold nor the name of a timezone."""
+    """The writer for datetimes and times, whose ISO text lacks the fold and the timezone's name."""
 
     def write(value: Any) -> tuple[Any, ...]:
         zone = value.tzinfo if type(value.tzinfo) is timezone and len(_of_a_timezone(value.tzinfo)) > 2 else None
@@ -124,7 +126,9 @@ WRITERS: Final[dict[type, Writer]] = {
     Iterated: lambda value: ("iterator", *value),
     **dict.fromkeys((type({}.keys()), type({}.values()), type({}.items())), lambda value: ("list", *value)),
 }
-"""By class, the tag and the parts. A defaultdict arrives as a dict: nobody could send its function."""
+"""The function that gives tag and parts, by class. A defaultdict arrives as a dict, since its factory
+cannot be sent.
+"""
 
 _TEXTS: Final = {
     name: module
@@ -135,7 +139,7 @@ _TEXTS: Final = {
     }.items()
     for name in names.split()
 }
-"""Classes whose instances are made of their text, with their modules, which few programs import."""
+"""Classes whose instances travel as their `str`, each with its module, which is imported on demand."""
 
 _READERS: Final[dict[str, Reader]] = {
     "complex": complex,
@@ -164,12 +168,12 @@ _READERS: Final[dict[str, Reader]] = {
 
 
 class Data:
-    """One side's way to write and read.
+    """The encoder and decoder of one side, caller or host.
 
     Args:
-        classes: those that travel with the class at hand, by the names that both sides know them by; and what is
-            `MISSING = object()` there.
-        answers: it is the side that answers, and loads no pickle.
+        classes: the classes and sentinels (`MISSING = object()`) that are bundled with the replicated class, by the
+            names that both sides use.
+        answers: whether this is the answering side, which loads no pickles.
 
     """
 
@@ -181,11 +185,10 @@ class Data:
     # --- writing
 
     def dumps(self, value: Any, *, exactly: bool = False) -> bytes:
-        """The bytes that stand for `value`. Any number of threads may do it at once. `exactly`: what would arrive as
-        something that is only equal is no data.
+        """Encodes `value`. Thread-safe. With `exactly`, refuses a value that would arrive equal but of another type.
 
         Raises:
-            NotPlain: something in it is no data.
+            NotPlain: something in it is not plain data.
 
         """
         if type(value) in SCALARS or (type(value) is list and SCALARS.issuperset(map(type, value))):
@@ -199,7 +202,7 @@ class Data:
             raise NotPlain(f"a {type(value).__name__} cannot be sent: {what}") from None
 
     def dumps_answer(self, value: Any) -> bytes:
-        """The same for whatever can be pickled."""
+        """As `dumps`, but falls back to pickle."""
         try:
             return self.dumps(value, exactly=True)
         except NotPlain:
@@ -207,7 +210,7 @@ class Data:
             return packed
 
     def dumps_error(self, error: Exception, most: int) -> tuple[str, bytes]:
-        """The name of the nearest class that all callers know, and at most so many bytes for `loads_error`."""
+        """The name of the error's nearest class that all callers know, and at most `most` bytes for `loads_error`."""
         cls = next(one for one in type(error).__mro__ if one in self._names or one.__module__ == "builtins")
         name, whole = self._names.get(cls, cls.__name__), {}
         with contextlib.suppress(NotPlain):
@@ -230,8 +233,8 @@ class Data:
             raise NotPlain(f"a {type(value).__name__} cannot be sent: {error}") from None
 
     def tagged(self, value: Any, exactly: bool) -> tuple[Any, ...]:
-        """What msgpack cannot say, as a tag and its parts."""
-        cls = value.__class__  # a host's large dicts say what they stand for
+        """The tag and parts of a value that msgpack cannot represent."""
+        cls = value.__class__  # a host's `Table` reports the class that it replaces
         if exactly and (cls is defaultdict or type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"):
             raise NotPlain
         if (writer := WRITERS.get(cls)) is not None:
@@ -256,7 +259,7 @@ class Data:
         """The value that `data` stands for.
 
         Raises:
-            ProtocolError: it is none, or of a class that is not known here.
+            ProtocolError: the bytes are invalid, or name a class that is not known here.
 
         """
         if len(data) > SHORT_BYTES and is_suspect(data):
@@ -271,7 +274,7 @@ class Data:
     def loads_error(self, name: str, details: bytes) -> Exception:
         """The inverse of `dumps_error`."""
         arguments, held = self.loads(details)
-        with contextlib.suppress(Exception):  # it is of a package that is not installed here
+        with contextlib.suppress(Exception):  # its package is not installed here
             whole: Exception = pickled.loads(held.pop(_ERROR), self.classes.__getitem__)
             return whole
         cls: Any = self.classes.get(name) or getattr(builtins, name, Exception)
@@ -318,7 +321,7 @@ class Data:
 
 
 class _Writing:
-    """One value on its way to bytes: it knows how deep it is."""
+    """Encodes one value, and tracks the depth of nesting."""
 
     def __init__(self, data: Data, exactly: bool) -> None:
         self._data, self._exactly = data, exactly
@@ -354,14 +357,16 @@ _pack_flat: Final = packing(_big)
 
 
 def is_record(cls: Any) -> bool:
-    """Whether it is a dataclass, an enum or a named tuple: instances of those are data, whoever has written them."""
+    """Whether it is a dataclass, an enum or a named tuple. Their instances are plain data, whoever defines them."""
     return isinstance(cls, type) and (
         hasattr(cls, "__dataclass_fields__") or issubclass(cls, Enum) or hasattr(cls, "_fields")
     )
 
 
 def made_of(cls: type) -> type | None:
-    """The kind of data that instances of `cls` are themselves, as in `class Row(dict)`; None: they have attributes."""
+    """The data type that `cls` derives from, as in `class Row(dict)`. None: its instances consist of
+    attributes alone.
+    """
     if issubclass(cls, Enum) or hasattr(cls, "_fields"):  # a named tuple
         return None
     return next((base for base in cls.__mro__ if base in _DATA), None)
@@ -373,4 +378,4 @@ _BASES: Final[dict[type, Callable[[Any], Any]]] = {
     **{base: base for base in (int, float, bytes, list, tuple, dict, set, frozenset, Decimal, Counter, OrderedDict)},
     str: str.__str__,
 }
-"""Those of them whose subclasses travel, each with what makes a plain one of an instance."""
+"""The data types whose subclasses can travel, each with the function that converts an instance to the base type."""

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Instances of users' classes taken apart and put together, without running any of their methods.
 
-`pickle` calls a class's `__new__`, `__init__`, `__setitem__`, `__getattr__` and `__hash__` on an instance that is half
-made. Whoever writes a class for one process has not thought of that: its state would come back changed, or not at all.
-Stored pickles have `begun` and `filled` by name.
+`pickle` calls a class's `__new__`, `__init__`, `__setitem__`, `__getattr__` and `__hash__` on a half-built instance. A
+class that was written for one process does not expect that: its state would come back changed, or not at all.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _VALUES: Final[dict[type, Any]] = {
     tuple: lambda value: tuple(tuple.__iter__(value)),
     frozenset: lambda value: tuple(frozenset.__iter__(value)),
 }
-"""What is given its contents when it is made, and how to get them."""
+"""Immutable bases, which get their contents in `__new__`, each with the function that reads the contents."""
 
 _FILLERS: Final[dict[type, Any]] = {list: list.extend, set: set.update, deque: deque.extend}
 _BASES: Final = frozenset({*_VALUES, *_FILLERS, dict, OrderedDict, object})
@@ -53,7 +52,7 @@ def state_of(value: Any) -> dict[str, Any]:
 
 
 def is_immutable(value: Any) -> bool:
-    """Whether nobody could tell it from a copy."""
+    """Whether the value cannot change, so that a copy serves as well."""
     kind = type(value)
     if kind in _LASTING or isinstance(value, type | Enum):
         return True
@@ -71,7 +70,9 @@ def is_immutable(value: Any) -> bool:
 
 
 def is_misread(kind: type, own: Container[int]) -> bool:
-    """Whether `pickle` would call its methods, though it says nothing of pickles. `own`: the ids of users' classes."""
+    """Whether `pickle` would call methods of a class that defines no pickling hooks. `own`: the ids of
+    users' classes.
+    """
     written = [one for one in kind.__mro__ if one not in {*_BASES, defaultdict, Counter}]
     if not written or not all(id(one) in own or one.__module__ in {"abc", "collections.abc"} for one in written):
         return False
@@ -84,9 +85,9 @@ def _base(kind: type) -> Any:
 
 
 def taken_apart(value: Any) -> tuple[tuple[Any, ...], Any]:
-    """The arguments of `begun`, and the state for `filled`; None: there is no more to say.
+    """The arguments for `begun`, and the state for `filled`, or None if `begun` restores everything.
 
-    What its hash may be made of comes first, since a set in a cycle asks for that before it is whole.
+    Attributes that the hash may use go to `begun`, since a set in a cycle hashes the instance before it is complete.
     """
     kind, held = type(value), state_of(value)
     base = _base(kind)
@@ -94,7 +95,7 @@ def taken_apart(value: Any) -> tuple[tuple[Any, ...], Any]:
     early = {name: one for name, one in held.items() if name in hashed or is_immutable(one)}
     if base is object and len(early) == len(held):
         return (kind, None, early), None
-    if kind.__dictoffset__:  # as a whole: it may be another's too, or the instance itself
+    if kind.__dictoffset__:  # the dict itself: it may be shared, or be the instance
         held = {name: one for name, one in held.items() if name not in vars(value)} | {"__dict__": vars(value)}
     if issubclass(kind, defaultdict):
         held["default_factory"] = value.default_factory
@@ -105,7 +106,7 @@ def taken_apart(value: Any) -> tuple[tuple[Any, ...], Any]:
 
 
 def begun(kind: type, given: Any, early: dict[str, Any]) -> Any:
-    """An instance that has enough for its hash."""
+    """Makes an instance with just enough state to be hashed."""
     base = _base(kind)
     made = base.__new__(kind, given) if base in _VALUES else base.__new__(kind)
     if base is deque:
@@ -119,7 +120,7 @@ def begun(kind: type, given: Any, early: dict[str, Any]) -> Any:
 
 
 def filled(made: Any, state: tuple[dict[str, Any], Any]) -> None:
-    """Gives it its attributes and items."""
+    """Restores the remaining attributes and the items."""
     held, items = state
     for name, value in held.items():
         object.__setattr__(made, name, value)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replicated class says of its methods, and what they may ask. The decorators only leave marks: a class without
-`@replicated`, and one that runs in a test of its own, is plain Python.
+"""The decorators and helpers for methods of a replicated class. The decorators only set attributes, so without
+`@replicated`, as in a unit test, the class is plain Python.
 
 Stored data names this module, so it cannot be renamed.
 """
@@ -38,7 +38,7 @@ def when(guard: Callable[..., object]) -> Callable[[F], F]:
         @when(lambda self: self.waiting)
         def take(self) -> str: ...
 
-    The guard is asked in the group, again after each call that has changed the object. It may take arguments of the
+    The guard is evaluated in the group, and again after each call that changes the object. It may take arguments of the
     method, by their names: `@when(lambda self, job: job in self.done)`.
     """
 
@@ -50,21 +50,21 @@ def when(guard: Callable[..., object]) -> Callable[[F], F]:
 
 
 def reads(method: F) -> F:
-    """The method changes nothing, so it is answered without an entry in the log. A call that changes something
-    all the same has one.
+    """The method changes nothing, so it is answered without an entry in the log. A call that does change something is
+    logged as usual.
     """
     method.__dict__["reads"] = True
     return method
 
 
 def left(method: F) -> F:
-    """Called by itself when a process that has called the object is gone, with what `caller()` was in its calls."""
+    """The group calls this method when a process that has called the object is gone, and passes its `caller()`."""
     method.__dict__["left"] = True
     return method
 
 
 def at(moment: Callable[[Any], float | datetime | None]) -> Callable[[F], F]:
-    """Called by itself when it is `moment(self)`, a datetime or seconds as `time.time()` has them; None: not at all.
+    """The group calls this method at `moment(self)`: a datetime, seconds as from `time.time()`, or None for never.
 
     @at(lambda self: min(self.ends.values(), default=None))
     def _late(self) -> None: ...
@@ -79,7 +79,7 @@ def at(moment: Callable[[Any], float | datetime | None]) -> Callable[[F], F]:
 
 
 class _Present:
-    """Who calls."""
+    """The caller of the method that is running."""
 
     caller = ""
     was_asked = False
@@ -89,15 +89,15 @@ present = _Present()
 
 
 def caller() -> str:
-    """The process that calls: the number of its session, as `dthreading locks` shows it. All its threads have the
-    same, and it has another one when its session was lost.
+    """The calling process: the number of its session, as `dthreading locks` shows it. All its threads have the same
+    number, which changes when the session is lost.
     """
     present.was_asked = True
     return present.caller
 
 
 class Later(Generic[T]):
-    """What a method returns whose caller goes on waiting at another one."""
+    """The result of `then`: the caller goes on to wait at another method."""
 
     def __init__(self, method: Callable[..., T], arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
         self.method = method
@@ -120,14 +120,14 @@ _CALLED: Final = frozenset(
 
 
 def is_public(name: str) -> bool:
-    """Whether callers may call it, also by what Python makes of `config["port"]` or `count += 1`. The other special
-    methods say something of the proxy, or begin the object.
+    """Whether callers may call this method, directly or by an operator, as in `config["port"]` or `count += 1`. The
+    other special methods describe the proxy or construct the object.
     """
     return not name.startswith("_") or name in _CALLED
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Its signature, also where its annotations name what is not there."""
+    """The function's signature, even if its annotations use undefined names."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415
 
@@ -136,6 +136,6 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def parameters_of(method: Callable[..., Any]) -> list[inspect.Parameter]:
-    """Those behind `self`. A call travels as one value for each."""
+    """The parameters after `self`. A call travels as one value for each."""
     found = list(signature_of(method).parameters.values())
     return found if found and found[0].kind is inspect.Parameter.VAR_POSITIONAL else found[1:]

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pickles in which a replicated class's own classes and functions stand by name: each side finds them in its own way.
+"""Pickles that refer to a replicated class's own classes and functions by name, which each side resolves in its own
+way.
 
 Hosts write them, and load those that hosts have written. Nothing that a client has sent is loaded as a pickle.
 
@@ -23,15 +24,15 @@ PROTOCOL: Final = 5
 
 
 def known(name: str) -> Any:
-    """Stands in pickles, also in stored ones, for `find` of `loads`."""
+    """A placeholder in pickles, also stored ones, which `loads` replaces with its `find`."""
     raise pickle.UnpicklingError(f"{name} is known to a replicated class alone")
 
 
 class Pickler(pickle.Pickler):
-    """Makes one pickle after the other.
+    """A pickler that can be reused.
 
     Args:
-        names: by identity, what stands there by name.
+        names: the objects that are pickled by name, by their ids.
 
     """
 
@@ -39,7 +40,7 @@ class Pickler(pickle.Pickler):
         self.buffer = io.BytesIO()
         self.names = names
         self.kinds: dict[type, bool] = {}
-        """The classes whose instances it has met, and whether it takes those apart itself."""
+        """For each class met so far, whether its instances go through `instance_parts`."""
         super().__init__(self.buffer, PROTOCOL)
 
     def dumps(self, value: Any) -> bytes:
@@ -51,8 +52,8 @@ class Pickler(pickle.Pickler):
             self.forget()
 
     def forget(self) -> None:
-        """The next pickle has nothing to do with the last one."""
-        self.memo = {}  # and is as small as at first
+        """Resets the memo and the buffer for the next pickle."""
+        self.memo = {}  # a new one, since a cleared memo keeps its size
         self.buffer.seek(0)
         self.buffer.truncate()
 
@@ -64,13 +65,13 @@ class Pickler(pickle.Pickler):
         return reduced(value, with_context=False) if isinstance(value, BaseException) else self.reduce(value)
 
     def reduce(self, value: Any) -> Any:
-        """The same for all else. Of a function that makes defaults the other side knows nothing."""
+        """Reduces any other value. A defaultdict loses a factory function, which the other side would not know."""
         if isinstance(value, defaultdict) and not isinstance(value.default_factory, type):
             return defaultdict, (), None, None, iter(value.items())
         return self.instance(value)
 
     def instance(self, value: Any) -> Any:
-        """The same for what may be of a user's class."""
+        """Reduces what may be an instance of a user's class."""
         kind = type(value)
         if kind not in self.kinds:
             self.kinds[kind] = is_misread(kind, self.names)
@@ -87,7 +88,9 @@ class Unpickler(pickle.Unpickler):
 
 
 def loads(data: bytes, find: Callable[[str], Any]) -> Any:
-    """The first pickle in `data`. Those that follow have its memo, and say more of what is in it."""
+    """Returns the first pickle in `data`. Any that follow share its memo and complete its objects, so they are loaded
+    too.
+    """
     unpickler = Unpickler(file := io.BytesIO(data))
     unpickler.find = find
     value = unpickler.load()

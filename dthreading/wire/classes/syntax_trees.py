@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Syntax trees <-> plain values: how the text of a class travels.
 
-Not as text, for one version of Python writes what another cannot read (an f-string with its own quotes inside, say).
-The tree is the same for all of them, and so is what is made of it. Annotations, comments and the layout are not in it,
-so they make no difference either. Of lines only the first one of each statement is kept: that is all an error names.
+Source text would not do, since one version of Python accepts what another cannot parse (an f-string with its own quotes
+inside, say), while the tree is the same for all. It leaves out annotations, comments and layout, so they do not affect
+a class's identity. Only the first line number of each statement is kept, for error messages.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ _GRAMMAR: Final = {
     **dict.fromkeys(("RShift", "FloorDiv", "BitOr", "BitXor", "BitAnd", "Eq", "NotEq", "Lt", "LtE", "Gt"), ""),
     **dict.fromkeys(("GtE", "In", "NotIn", "Is", "IsNot"), ""),
 }
-"""The language. A star: several. What only type checkers read (`type_params`) is left out."""
+"""The fields of each node; a star marks a list. What only type checkers read (`type_params`) is left out."""
 
 FIELDS: Final = {
     name: tuple([(field.rstrip("*"), field.endswith("*")) for field in fields.split()])
@@ -134,7 +134,7 @@ def plain(node: Any, depth: int = DEPTH_MAX) -> Any:
 
 
 def unlined(value: Any) -> Any:
-    """What `plain` gave, without the lines: equal where it means the same."""
+    """The result of `plain` without line numbers, so that equal code compares equal."""
     if type(value) is not tuple:
         return value
     if len(value) >= 2 and type(value[0]) is str and type(value[1]) is int and value[0] in FIELDS:
