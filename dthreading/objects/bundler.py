@@ -283,14 +283,14 @@ class _Packer:
             self._take_statement(None, statement, where)
             self._take_set_up(value, statement, where)
             return True
-        home = module.__name__
+        defined_in = module.__name__
         if is_own(module, where.names):
-            home = module_name(vars(module)) or home
+            defined_in = module_name(vars(module)) or defined_in
             with _placed(module.__file__):
-                self._need(_Use(original, 0), _Where(home, {**vars(module)}, module.__file__, where.own))
+                self._need(_Use(original, 0), _Where(defined_in, {**vars(module)}, module.__file__, where.own))
         else:
-            self._imports(home)
-        self._add(where, name, value, ast.ImportFrom(home, [ast.alias(original, name)], 0))
+            self._imports(defined_in)
+        self._add(where, name, value, ast.ImportFrom(defined_in, [ast.alias(original, name)], 0))
         return True
 
     def _take_set_up(self, value: Any, made: ast.stmt, where: _Where) -> None:
@@ -298,9 +298,9 @@ class _Packer:
         left to the host.
         """
         file, line = self._places[0]
-        home = type(value).__module__
-        is_users = home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names)
-        for statement in set_up_of(where.own, where.file) if home != "logging" else ():
+        defined_in = type(value).__module__
+        is_users = defined_in == where.names.get("__name__") or is_own(sys.modules.get(defined_in), where.names)
+        for statement in set_up_of(where.own, where.file) if defined_in != "logging" else ():
             if statement.lineno < made.lineno or (where.file == file and statement.lineno > line):
                 continue
             if is_users or not isinstance(statement, ast.FunctionDef):  # a web application's routes stay here
@@ -474,8 +474,8 @@ def _is_hidden(made: Any, name: str, where: _Where) -> bool:
 
 def _is_typed(cls: type, names: dict[str, Any]) -> bool:
     """Whether a third-party package took part in making the class, and may have read its annotations."""
-    homes = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
-    foreign = [one for one in homes if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
+    modules = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
+    foreign = [one for one in modules if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
     return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
 
 
@@ -484,21 +484,25 @@ def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
     name = getattr(value, "__name__", None)
     if not callable(value) or not isinstance(name, str):
         return None
-    home = getattr(value, "__module__", None) or ""
-    if home == marks.__name__:
+    defined_in = getattr(value, "__module__", None) or ""
+    if defined_in == marks.__name__:
         return _OBJECTS, name
-    if home == where.names.get("__name__") or is_own(sys.modules.get(home), where.names) or home == READY:
+    if (
+        defined_in == where.names.get("__name__")
+        or is_own(sys.modules.get(defined_in), where.names)
+        or defined_in == READY
+    ):
         return None
-    if home.partition(".")[0] == "dthreading" and not home.endswith(".errors"):
+    if defined_in.partition(".")[0] == "dthreading" and not defined_in.endswith(".errors"):
         if not (isinstance(value, type) and issubclass(value, Proxy)):
             raise Refusal(f"{where.own} uses {name}(), and a method cannot call other objects of the group", use.line)
         return "queue" if name.endswith("Queue") else "threading", name  # nobody shares what is inside an object
-    near = [home, home.lstrip("_"), home.partition(".")[0]]
+    near = [defined_in, defined_in.lstrip("_"), defined_in.partition(".")[0]]
     for module in (*[one for one in near if one in _FIRST], *_FIRST, *reversed(near)):
         if getattr(sys.modules.get(module), name, None) is value:
             return module, name
-    if _has_text(value) and home in sys.modules:
-        raise _NoValue(f"{use.name}, which {where.own} uses, is nothing that {home} has by name", use.line)
+    if _has_text(value) and defined_in in sys.modules:
+        raise _NoValue(f"{use.name}, which {where.own} uses, is nothing that {defined_in} has by name", use.line)
     return None
 
 
@@ -511,8 +515,8 @@ def _has_text(value: Any) -> bool:
 
 def _is_pythons(thing: Any) -> bool:
     """Whether it is a function or class of the standard library, whose source differs between versions."""
-    home = getattr(thing, "__module__", None) or ""
-    return isinstance(thing, type | FunctionType) and home.partition(".")[0] in sys.stdlib_module_names
+    defined_in = getattr(thing, "__module__", None) or ""
+    return isinstance(thing, type | FunctionType) and defined_in.partition(".")[0] in sys.stdlib_module_names
 
 
 def _uses(statement: ast.stmt) -> list[_Use]:

@@ -80,8 +80,8 @@ def _flaw(method: FunctionType, cls: type) -> str:
 def _kept_around(function: Any, cls: type) -> str:
     """The name of a closure variable in which a user's decorator keeps state between calls; else ""."""
     while isinstance(function, FunctionType):
-        code, home = function.__code__, sys.modules.get(function.__globals__.get("__name__", ""))
-        if is_own(home, {"__name__": cls.__module__}):
+        code, defined_in = function.__code__, sys.modules.get(function.__globals__.get("__name__", ""))
+        if is_own(defined_in, {"__name__": cls.__module__}):
             stored = {one.argval for one in dis.get_instructions(code) if one.opname == "STORE_DEREF"}
             for name, value in closed_over(function).items():
                 if name in stored or (isinstance(value, MUTABLE) and is_changed(name, code.co_filename)):

@@ -44,7 +44,7 @@ def _before_fork() -> None:
         return
     _share_all()
     alive = _alive()
-    _bring_classes([proxy for proxy in alive if proxy._proxy_kind == "Object" and not proxy._proxy_target.known])
+    _register_classes([proxy for proxy in alive if proxy._proxy_kind == "Object" and not proxy._proxy_target.known])
     travelling.update([proxy._proxy_target for proxy in alive])
     unused = [
         proxy
@@ -57,7 +57,7 @@ def _before_fork() -> None:
     targets = tuple(other._proxy_target for other in others)
     try:
         # One call attaches to all. A fork must not wait a whole lease for a group that is away, so it is a timed one.
-        session = first._ask(*first._proxy_probe, WAIT_EVENT, local.soon_s(), targets).session
+        session = first._ask(*first._proxy_probe, WAIT_EVENT, local.share_timeout_s(), targets).session
     except Exception:  # noqa: BLE001 - the error comes again when they are used
         session = 0
     for target in targets:
@@ -81,44 +81,44 @@ def _starts_a_command() -> bool:
     return operation_at(frame.f_code, frame.f_lasti) == "SEND" or frame.f_globals.get("__name__") == "asyncio.runners"
 
 
-def _bring_classes(unused: list[Proxy]) -> None:
+def _register_classes(unused: list[Proxy]) -> None:
     """Creates unused objects of users' classes one by one, since the group may not have their classes yet."""
     try:
         for proxy in filter(_is_settled, unused):
-            proxy._proxy_exist(WAIT_EVENT, local.soon_s())
+            proxy._proxy_exist(WAIT_EVENT, local.share_timeout_s())
     except Exception as error:  # noqa: BLE001 - the error comes again when they are used
         logger.debug("before a fork: %s", error)
 
 
-_kept: Final[dict[int, Exception]] = {}
+_unshared: Final[dict[int, Exception]] = {}
 """What could not be shared with the next child, by id, and why."""
 
 
 def _share_all() -> None:
     """Moves each local object to the group, or leaves it to its first user."""
     seed = f"{os.urandom(16).hex()}-"
-    _kept.clear()
-    nowhere = _nowhere() if local.homes else None
-    for reference in list(local.homes):
+    _unshared.clear()
+    no_group = _why_no_group() if local.local_objects else None
+    for reference in list(local.local_objects):
         private = reference()
-        if nowhere is not None:
-            _kept[id(private)] = nowhere
+        if no_group is not None:
+            _unshared[id(private)] = no_group
             continue
         try:
             with local.busy(private), local.sharing:
-                is_left = not isinstance(private, local.Local) or private._local_left(reference, seed)
+                is_left = not isinstance(private, local.Local) or private._local_before_fork(reference, seed)
             if private is not None and not is_left:
                 local.share(private)
         except Exception as error:  # noqa: BLE001 - the error comes again when they are used
-            _kept[id(private)] = error
-    if _kept:
+            _unshared[id(private)] = error
+    if _unshared:
         logger.warning(
             "%d private objects could not be shared before a fork, and stay the parent's: %s",
-            len(_kept), next(iter(_kept.values())),
+            len(_unshared), next(iter(_unshared.values())),
         )  # fmt: skip
 
 
-def _nowhere() -> Exception | None:
+def _why_no_group() -> Exception | None:
     """The error, if this user cannot have a group at all. Then no lock may be left to its first user: it would be
     unusable.
     """
@@ -133,10 +133,10 @@ def _nowhere() -> Exception | None:
 def _after_fork_in_child() -> None:
     for proxy in _alive():
         proxy._proxy_target.known = False
-    for reference in list(local.homes):
+    for reference in list(local.local_objects):
         private = reference()
         if private is not None:
-            private._local_inherited(_kept.get(id(private)))
+            private._local_inherited(_unshared.get(id(private)))
 
 
 def _alive() -> list[Proxy]:

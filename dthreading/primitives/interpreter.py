@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-__all__ = ["NOBODY", "Decisions", "Exit", "Holder", "WayOut", "holder_of", "in_one_step", "wait_for_exits"]
+__all__ = ["NOBODY", "Decisions", "Exit", "Forwarded", "Holder", "holder_of", "in_one_step", "wait_for_exits"]
 
 
 def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:
@@ -30,7 +30,7 @@ class Decisions(dict[str, Any]):
     decide = dict[str, Any].setdefault
 
 
-class WayOut(property):
+class Forwarded(property):
     """A method that forwards to the callable that `fget` returns, with no Python frame in between. Looked up on the
     class it is callable too, as `ExitStack` requires.
     """

@@ -29,15 +29,26 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Local", "busy", "forget", "has_complaint", "homes", "moving", "on_its_way", "share", "sharing", "soon_s"]
+__all__ = [
+    "Local",
+    "busy",
+    "forget",
+    "has_complaint",
+    "local_objects",
+    "moving",
+    "moving_twin",
+    "share",
+    "share_timeout_s",
+    "sharing",
+]
 
 sharing: Final = _thread.RLock()
 """Held while an object moves. A thread that needs the outcome of the move waits for it."""
 
-homes: Final[set[weakref.ref[Local]]] = set()
+local_objects: Final[set[weakref.ref[Local]]] = set()
 """All local objects. Set operations are atomic here, since the objects define no `__hash__`."""
 
-forget: Final = homes.discard
+forget: Final = local_objects.discard
 
 moving: Final[dict[int, Proxy]] = {}
 """The twins of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
@@ -46,7 +57,7 @@ _TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds"
 """The attributes that tie a proxy to its object in the group."""
 
 
-def on_its_way(proxy: Local) -> Proxy | None:
+def moving_twin(proxy: Local) -> Proxy | None:
     """The proxy's twin, if it is moving. Ignores an entry that an interrupt left for an earlier object with the same
     id.
     """
@@ -89,7 +100,7 @@ class Local(Proxy, metaclass=LocalClass):
         """Moves the object to the group; `sharing` is held. If this raises, the object stays local and unchanged."""
         raise NotImplementedError
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
         """Prepares for a fork. Returns whether the object needs no call to the group until parent or child uses it."""
         return False
 
@@ -112,7 +123,7 @@ class Local(Proxy, metaclass=LocalClass):
         if site is not None and not site[3]:
             self._local_site = (site[0], site[1], site[2], seed)
 
-    def _local_call(self, named: Name) -> None:
+    def _local_rename(self, named: Name) -> None:
         """Renames the object, which is possible while the group does not know it."""
         self._local_site = None
         self._proxy_named = named
@@ -121,7 +132,7 @@ class Local(Proxy, metaclass=LocalClass):
                 delattr(self, name)
         self._proxy_settled = False
 
-    def _local_known(self) -> None:
+    def _local_make_target(self) -> None:
         """Gives the object the name and target that it will have when it is shared."""
         if not hasattr(self, "_proxy_target"):
             self._local_shared._proxy_be(self, self._local_name(), self._local_arguments())
@@ -130,7 +141,7 @@ class Local(Proxy, metaclass=LocalClass):
         if not hasattr(self, "_proxy_target"):
             with sharing:
                 if isinstance(self, Local):  # else it has just moved
-                    self._local_known()
+                    self._local_make_target()
         return self._proxy_target.name
 
     def _proxy_settle(self) -> None:
@@ -154,19 +165,19 @@ class Local(Proxy, metaclass=LocalClass):
                 setattr(self, name, getattr(twin, name))
         remember(self)
 
-    def _local_stay(self) -> None:
+    def _local_abort_move(self) -> None:
         """After a failed move, takes a new name: the group may still know the old twin."""
-        self._local_call(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
+        self._local_rename(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
-        twin = on_its_way(self)
+        twin = moving_twin(self)
         if twin is not None:
             return twin.__reduce_ex__(protocol)
         share(self)
         return self.__reduce_ex__(protocol)
 
 
-def soon_s() -> float:
+def share_timeout_s() -> float:
     """How long a fork or a pickle waits for the group, on top of `patience`. An unreachable group must not block a
     fork, but the embedded one may have to be started first, which takes a while on a busy machine.
     """
@@ -200,12 +211,12 @@ def share(proxy: Proxy, named: Name | None = None) -> None:
         if isinstance(proxy, Local):
             forget(weakref.ref(proxy))
             if named is not None:
-                proxy._local_call(named)
+                proxy._local_rename(named)
             try:
                 proxy._local_move()
             finally:
                 if isinstance(proxy, Local):
-                    homes.add(weakref.ref(proxy, forget))
+                    local_objects.add(weakref.ref(proxy, forget))
 
 
 if hasattr(os, "register_at_fork"):

@@ -19,9 +19,9 @@ from dthreading.connection import runtime
 from dthreading.errors import DThreadingError
 from dthreading.primitives.conditions import Condition
 from dthreading.primitives.holds import Hold
-from dthreading.primitives.interpreter import WayOut, in_one_step
+from dthreading.primitives.interpreter import Forwarded, in_one_step
 from dthreading.primitives.local import Local, has_complaint, share, sharing
-from dthreading.primitives.local_lock_group import GROUPED, LockGroup, Waiter, joined, wake_all
+from dthreading.primitives.local_lock_group import GROUPED, LockGroup, Waiter, follow_lock, wake_all
 from dthreading.primitives.local_locks import LocalOwnable, is_local
 from dthreading.primitives.locks import RLock
 from dthreading.primitives.proxy import timeout_in_seconds
@@ -50,7 +50,7 @@ class LocalCondition(Condition, Local, shared=Condition):
             if isinstance(lock, LocalOwnable) and is_local(lock):
                 self._local_join(lock)
             else:
-                joined(self)
+                follow_lock(self)
 
     def _local_join(self, lock: Any) -> None:
         if not isinstance(getattr(lock, "_local", None), LockGroup):
@@ -61,8 +61,8 @@ class LocalCondition(Condition, Local, shared=Condition):
 
     if not TYPE_CHECKING:
         # The lock's own methods, with no Python frame in between.
-        __enter__ = WayOut(operator.attrgetter("_lock.__enter__"))
-        __exit__ = WayOut(operator.attrgetter("_lock.__exit__"))
+        __enter__ = Forwarded(operator.attrgetter("_lock.__enter__"))
+        __exit__ = Forwarded(operator.attrgetter("_lock.__exit__"))
 
     def _at_fork_reinit(self) -> None:
         Condition._at_fork_reinit(self)
@@ -84,12 +84,12 @@ class LocalCondition(Condition, Local, shared=Condition):
             except DThreadingError:
                 raise
             except BaseException as error:  # noqa: BLE001 - it is raised once the lock is held again
-                waiter.troubles += (error,)
+                waiter.interrupts += (error,)
                 if waiter.is_back or not waiter.begun:
                     break
         if waiter.notified and waiter.is_back:
             self.notify()  # it goes to somebody else
-        raise waiter.troubles[0]
+        raise waiter.interrupts[0]
 
     def _notify(self, n: int) -> None:
         if has_complaint(self):
@@ -106,7 +106,7 @@ class LocalCondition(Condition, Local, shared=Condition):
                 woken = len(line) if n == -1 else min(n, len(line))
                 wake_all(map(operator.call, repeat(line.popleft, woken)))
                 return
-        joined(self)._notify(n)
+        follow_lock(self)._notify(n)
 
     # --- it moves with its lock
 
@@ -115,9 +115,9 @@ class LocalCondition(Condition, Local, shared=Condition):
 
     def _local_move(self) -> None:
         share(self._lock)
-        joined(self)
+        follow_lock(self)
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
         return True
 
     def _local_inherited(self, why: object) -> None: ...
@@ -138,10 +138,10 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
                     raise RuntimeError("cannot wait on un-acquired lock")
                 in_one_step((functools.partial(line.append, waiter), lock_group.let_go), waiter.begun)
         if not waiter.begun:
-            return bool(joined(condition).wait(waiter.left()))
+            return bool(follow_lock(condition).wait(waiter.left()))
     moved = waiter.answer is not None
     while waiter.notified is None and not moved:
-        if not waiter.troubles:
+        if not waiter.interrupts:
             waiter.sleep()
         with mutex:
             moved = waiter.call is not None and not is_local(lock)
@@ -155,8 +155,8 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
         _follow(condition, waiter)
     else:
         waiter.taken.extend(map(lock.acquire, repeat(True, waiter.depth - len(waiter.taken))))
-    if waiter.troubles:
-        raise waiter.troubles[0]
+    if waiter.interrupts:
+        raise waiter.interrupts[0]
     return bool(waiter.notified)
 
 

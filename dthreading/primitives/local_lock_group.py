@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from dthreading.session.calls import Answer
 
-__all__ = ["GROUPED", "LockGroup", "Waiter", "joined", "wake_all"]
+__all__ = ["GROUPED", "LockGroup", "Waiter", "follow_lock", "wake_all"]
 
 
 class Waiter:
@@ -53,7 +53,7 @@ class Waiter:
     """The client and the call with which the wait continues if the lock moves."""
     answer: Answer | None = None
     """The answer to that call."""
-    troubles: tuple[BaseException, ...] = ()
+    interrupts: tuple[BaseException, ...] = ()
 
     def __init__(self, seconds: float | None) -> None:
         self.asleep: Any = _thread.allocate_lock()
@@ -81,7 +81,7 @@ class Waiter:
 
     def left(self) -> float | None:
         """What is left of its timeout."""
-        if self.troubles:
+        if self.interrupts:
             return 0.0
         return None if self.until is None else max(0.0, self.until - monotonic())
 
@@ -169,13 +169,13 @@ class LockGroup:
         self.calls, self.twin = [], None
         if not is_local(lock):
             for condition in conditions:
-                joined(condition)
+                follow_lock(condition)
             return
         for condition in conditions:
             for waiter in condition._local:
                 waiter.call = None
-            condition._local_stay()
-        lock._local_stay()
+            condition._local_abort_move()
+        lock._local_abort_move()
         for call in calls:
             runtime.client().leave(call)
 
@@ -204,7 +204,7 @@ class GroupedOwnable(LocalOwnable):
             finally:
                 lock_group.moved(self)
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:
         """The conditions are left to their first user too, unless a thread waits: then there is state to share."""
         lock_group = self._local
         lock_group.check()
@@ -212,7 +212,7 @@ class GroupedOwnable(LocalOwnable):
             conditions = lock_group.local_conditions()
             for condition in conditions:
                 condition._local_seed(seed)
-            return not any(condition._local for condition in conditions) and super()._local_left(reference, seed)
+            return not any(condition._local for condition in conditions) and super()._local_before_fork(reference, seed)
 
     def _local_inherited(self, why: object) -> None:
         lock_group = self._local
@@ -245,11 +245,11 @@ class GroupedRLock(GroupedOwnable, LocalRLock, shared=None):
 GROUPED: Final[dict[type, Any]] = {Lock: GroupedLock, RLock: GroupedRLock}
 
 
-def joined(condition: Any) -> Any:
+def follow_lock(condition: Any) -> Any:
     """Gives the shared class to a condition whose lock has moved to the group."""
     if isinstance(condition, Local):
         with sharing:
             if isinstance(condition, Local):
-                condition._local_known()
+                condition._local_make_target()
                 condition.__class__ = condition._local_shared
     return condition

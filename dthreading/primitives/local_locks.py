@@ -26,8 +26,8 @@ from dthreading.connection.os_calls import monotonic
 from dthreading.connection.thread_ids import token_of, token_of_anybody
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
-from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Holder, WayOut, holder_of, wait_for_exits
-from dthreading.primitives.local import Local, forget, has_complaint, homes, share, sharing, soon_s
+from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
+from dthreading.primitives.local import Local, forget, has_complaint, local_objects, share, share_timeout_s, sharing
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.primitives.ownable import Ownable
 from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
@@ -58,7 +58,7 @@ _ANYBODY: Final = Holder(0, 1)
 _ref: Final = weakref.ref
 
 
-class Door(Decisions):
+class Closing(Decisions):
     """One attempt to close a local lock. It fails if a thread comes by first: what the move saw may be out of date."""
 
     __slots__ = ()
@@ -80,8 +80,8 @@ class Door(Decisions):
 
 def is_local(lock: Ownable) -> bool:
     """Whether the local lock is still the valid one. If so, a later move sees all that this thread has done to it."""
-    door = lock._local_door
-    return door is None or door.closed_on() is None
+    closing = lock._local_closing
+    return closing is None or closing.closed_on() is None
 
 
 class LocalOwnable(Local, Ownable):
@@ -95,16 +95,16 @@ class LocalOwnable(Local, Ownable):
         lock = self._local_lock = type(self)._local_make()
         self._local_exit, self._local_release = Exit(), Exit()
         self._local_exit.__call__, self._local_release.__call__ = lock.__exit__, lock.release
-        self._local_door = None
+        self._local_closing = None
         self._local_taker = _NOT_YET
-        homes.add(_ref(self, forget))
+        local_objects.add(_ref(self, forget))
 
     def __enter__(self) -> bool:
         taken = False
         try:
             for taken in self._local_taker:
                 break
-            if taken and self._local_door is None:
+            if taken and self._local_closing is None:
                 return taken
         except BaseException:
             if taken:
@@ -124,8 +124,8 @@ class LocalOwnable(Local, Ownable):
         def __exit__(self, *error: object) -> None: ...
 
     else:
-        release = WayOut(operator.attrgetter("_local_release"))
-        __exit__ = WayOut(operator.attrgetter("_local_exit"))
+        release = Forwarded(operator.attrgetter("_local_release"))
+        __exit__ = Forwarded(operator.attrgetter("_local_exit"))
 
     # --- the move
 
@@ -146,7 +146,7 @@ class LocalOwnable(Local, Ownable):
             else:
                 _become(self)
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:
         """A lock's state ends with its holders and waiters, so a free one can be made anew by its first user. Parent
         and child only have to agree on its name, which is made on demand.
         """
@@ -175,7 +175,7 @@ class LocalOwnable(Local, Ownable):
             self._local_lock._at_fork_reinit()
             _reopen(self)
         else:
-            _gone(self)._at_fork_reinit(self)
+            _shared_class(self)._at_fork_reinit(self)
 
 
 # --- Calls that may be under way during a move. Functions, since the lock's class may have changed by then.
@@ -198,14 +198,14 @@ def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, tak
                 return False
             look = min(2 * look, LOOK_S_MAX)
         if taken and not is_local(lock):
-            taken = _is_counted(lock)
+            taken = _is_handed_over(lock)
         if taken:
             return taken
     except BaseException:
         if taken:
             _back_out(lock)
         raise
-    return bool(_gone(lock).acquire(lock, blocking, left))
+    return bool(_shared_class(lock).acquire(lock, blocking, left))
 
 
 def _begin(lock: LocalOwnable) -> None:
@@ -215,12 +215,12 @@ def _begin(lock: LocalOwnable) -> None:
     lock._local_taker = map(lock._local_lock.acquire, _AT_ONCE)
 
 
-def _is_counted(lock: LocalOwnable) -> bool:
+def _is_handed_over(lock: LocalOwnable) -> bool:
     """After acquiring a local lock that has closed: releases it, and returns whether the move counted this thread as
     the holder.
     """
-    door, holder = lock._local_door, _holder(lock)
-    counted = door.closed_on() == holder and door.claim()
+    closing, holder = lock._local_closing, _holder(lock)
+    counted = closing.closed_on() == holder and closing.claim()
     if isinstance(lock, RLock):
         _let_go(lock)
     else:
@@ -231,29 +231,29 @@ def _is_counted(lock: LocalOwnable) -> bool:
 
 def _let_go(lock: LocalOwnable) -> None:
     """Releases the closed local RLock completely, so that its waiters go on to the group."""
-    if lock._local_door.closed_on().ident == _thread.get_ident():
-        lock._local_door.claim()
+    if lock._local_closing.closed_on().ident == _thread.get_ident():
+        lock._local_closing.claim()
     if lock._local_lock._is_owned():
         lock._local_lock._release_save()
 
 
 def _back_out(lock: LocalOwnable) -> None:
     """Undoes the acquire of the local lock after an interrupt."""
-    if is_local(lock) or _is_counted(lock):
+    if is_local(lock) or _is_handed_over(lock):
         _leave(lock)
 
 
 def _leave(lock: LocalOwnable, *error: Any) -> None:
     """Releases during or after a move, for a thread that acquired before it."""
     leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock
-    leave(lock, lambda: _gone(lock).__exit__(lock, *error) if error else _gone(lock).release(lock))
+    leave(lock, lambda: _shared_class(lock).__exit__(lock, *error) if error else _shared_class(lock).release(lock))
 
 
 def _leave_lock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
     if is_local(lock):
         lock._local_lock.release()
         if not is_local(lock):
-            _check(lock)
+            _release_if_unheld(lock)
         return
     counted = _claim(lock)
     try:
@@ -269,7 +269,7 @@ def _leave_rlock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
         lock._local_lock.release()
         if is_local(lock):
             return
-        if lock._local_door.closed_on() != before:  # the move has seen this release
+        if lock._local_closing.closed_on() != before:  # the move has seen this release
             _let_go(lock)
             return
     _let_go(lock)
@@ -283,22 +283,22 @@ def _leave_by(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
         _leave(lock, *error)
 
 
-def _check(lock: LocalOwnable) -> None:
+def _release_if_unheld(lock: LocalOwnable) -> None:
     """Releases the group's Lock if it was acquired for a local holder who has left since."""
     if lock._local_lock.acquire(False):
         try:
             if _claim(lock):
-                _gone(lock).release(lock)
+                _shared_class(lock).release(lock)
         finally:
             lock._local_lock.release()
 
 
 def _claim(lock: LocalOwnable) -> bool:
     """For a Lock that has moved: whether this thread is the one that takes over the group's hold."""
-    return lock._local_door.closed_on() is _ANYBODY and bool(lock._local_door.claim())
+    return lock._local_closing.closed_on() is _ANYBODY and bool(lock._local_closing.claim())
 
 
-def _gone(lock: LocalOwnable) -> Any:
+def _shared_class(lock: LocalOwnable) -> Any:
     """Finishes the move of a closed lock, and returns the shared class, whose methods apply from now on."""
     if isinstance(lock, Local):
         with sharing:
@@ -322,8 +322,8 @@ def _point_exits(lock: LocalOwnable, to: Callable[..., None]) -> None:
 
 def _close_free(lock: LocalOwnable) -> bool:
     """Closes the local lock if it is free. Returns whether it did."""
-    door = lock._local_door = Door()
-    return _holder(lock) is NOBODY and door.close(NOBODY)
+    closing = lock._local_closing = Closing()
+    return _holder(lock) is NOBODY and closing.close(NOBODY)
 
 
 def _close_held(lock: LocalOwnable) -> None:
@@ -333,10 +333,10 @@ def _close_held(lock: LocalOwnable) -> None:
         return
     twin, token = lock._local_twin(), token_of(owner) if owner else token_of_anybody()
     if isinstance(lock, RLock):
-        fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, soon_s())
+        fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, share_timeout_s())
         release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
     else:
-        fence, session = twin._ask("acquire", (True, token), ACQUIRE, soon_s())
+        fence, session = twin._ask("acquire", (True, token), ACQUIRE, share_timeout_s())
         release = "release", (fence,)
     if not session or fence is False:
         raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
@@ -344,12 +344,12 @@ def _close_held(lock: LocalOwnable) -> None:
         lock._local_become(twin)
         lock._proxy_holds.anybody = 0 if owner else token
         while is_local(lock):
-            door = lock._local_door = Door()
+            closing = lock._local_closing = Closing()
             inside = _holder(lock)
             if inside is NOBODY or inside.ident != owner:
                 break
             twin._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
-            door.close(inside)
+            closing.close(inside)
     finally:
         if is_local(lock):
             twin._proxy_holds.forget_all()
@@ -363,9 +363,9 @@ def _wait_for_turn(lock: LocalOwnable) -> None:
         for taken in map(lock._local_lock.acquire, (True,), (TURN_S,)):
             break
         if taken and is_local(lock) and _holder(lock).depth == 1:
-            door = Door()
-            door.close(NOBODY)
-            lock._local_door = door
+            closing = Closing()
+            closing.close(NOBODY)
+            lock._local_closing = closing
     finally:
         if taken:
             with contextlib.suppress(RuntimeError):  # a signal handler has released it
@@ -375,13 +375,13 @@ def _wait_for_turn(lock: LocalOwnable) -> None:
 def _reopen(lock: LocalOwnable) -> None:
     """Undoes a failed move."""
     lock._local_exit.__call__, lock._local_release.__call__ = lock._local_lock.__exit__, lock._local_lock.release
-    lock._local_stay()
-    lock._local_door = None
+    lock._local_abort_move()
+    lock._local_closing = None
 
 
 def _become(lock: LocalOwnable) -> None:
     """The last step of a move: gives the lock the shared class."""
-    Local._local_known(lock)
+    Local._local_make_target(lock)
     with contextlib.suppress(AttributeError):  # a signal handler has done it
         _point_exits(lock, functools.partial(_leave, lock))  # for `with` blocks that are running
         lock.__class__ = lock._local_shared
@@ -397,12 +397,12 @@ class LocalLock(LocalOwnable, Lock, shared=Lock):
 
     def locked(self) -> bool:
         locked = self._local_lock.locked()
-        return bool(locked if is_local(self) else _gone(self).locked(self))
+        return bool(locked if is_local(self) else _shared_class(self).locked(self))
 
     def __repr__(self) -> str:
         state = "locked" if self._local_lock.locked() else "unlocked"
         if not is_local(self):
-            return str(_gone(self).__repr__(self))
+            return str(_shared_class(self).__repr__(self))
         return f"<{state} dthreading.Lock object {self._proxy_place()}>"
 
 
@@ -414,25 +414,25 @@ class LocalRLock(LocalOwnable, RLock, shared=RLock):
 
     def locked(self) -> bool:
         holder = _holder(self)
-        return bool(holder.depth if is_local(self) else _gone(self).locked(self))
+        return bool(holder.depth if is_local(self) else _shared_class(self).locked(self))
 
     # --- what Condition and concurrent.futures ask of an RLock
 
     def _is_owned(self) -> bool:
         owned = self._local_lock._is_owned()
-        return bool(owned if is_local(self) else _gone(self)._is_owned(self))
+        return bool(owned if is_local(self) else _shared_class(self)._is_owned(self))
 
     def _recursion_count(self) -> int:
         depth = _holder(self).depth if self._local_lock._is_owned() else 0
-        return depth if is_local(self) else int(_gone(self)._recursion_count(self))
+        return depth if is_local(self) else int(_shared_class(self)._recursion_count(self))
 
     def _release_save(self) -> tuple[int, int]:
         if is_local(self):
             count, owner = self._local_lock._release_save()
-            if is_local(self) or self._local_door.closed_on().ident != owner:
+            if is_local(self) or self._local_closing.closed_on().ident != owner:
                 return count, owner
         _let_go(self)
-        count, fence = _gone(self)._release_save(self)
+        count, fence = _shared_class(self)._release_save(self)
         return count, fence
 
     def _acquire_restore(self, state: tuple[int, int]) -> None:
@@ -442,6 +442,6 @@ class LocalRLock(LocalOwnable, RLock, shared=RLock):
     def __repr__(self) -> str:
         owner, depth = _holder(self)
         if not is_local(self):
-            return str(_gone(self).__repr__(self))
+            return str(_shared_class(self).__repr__(self))
         state = "locked" if depth else "unlocked"
         return f"<{state} dthreading.RLock object owner={owner} count={depth} {self._proxy_place()}>"

@@ -25,8 +25,17 @@ from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.connection.thread_ids import token_of
 from dthreading.errors import GroupUnreachable
-from dthreading.primitives.interpreter import WayOut
-from dthreading.primitives.local import Local, forget, has_complaint, homes, moving, on_its_way, sharing, soon_s
+from dthreading.primitives.interpreter import Forwarded
+from dthreading.primitives.local import (
+    Local,
+    forget,
+    has_complaint,
+    local_objects,
+    moving,
+    moving_twin,
+    share_timeout_s,
+    sharing,
+)
 from dthreading.session.calls import WAIT_EVENT
 
 if TYPE_CHECKING:
@@ -46,7 +55,7 @@ LOOK_S: Final = 1e-4
 class Sleeper:
     """A thread that waits in a monitor."""
 
-    turned_out = False
+    evicted = False
     gone = False
     call: tuple[Any, Any] | None = None
     """The client and the call that a move has begun for this thread."""
@@ -83,21 +92,21 @@ class Monitor(_threading.Condition):
 
     Args:
         lock: the mutex that all monitors of the object share.
-        lets_go: whether a notification itself ends the wait, as for an event: then a thread that was notified before
-            the close returns normally. Otherwise it has to check the state again, which is in the group by then.
+        notify_suffices: whether a notification itself ends the wait, as for an event, so that a thread notified before
+            the close returns normally. Otherwise it checks the state again, in the group.
 
     """
 
-    def __init__(self, lock: Any = None, *, lets_go: bool = False) -> None:
+    def __init__(self, lock: Any = None, *, notify_suffices: bool = False) -> None:
         self.lock = _thread.allocate_lock() if lock is None else lock
         super().__init__(self.lock)
-        self._room_taker = map(self.lock.acquire, itertools.repeat(True))
-        self._room_leave = self.lock.__exit__
-        self._room_lets_go = lets_go
-        self._room_sleepers: dict[Any, Sleeper] = {}
-        self._room_stays: Callable[[], Exception] | None = None
+        self._taker = map(self.lock.acquire, itertools.repeat(True))
+        self._exit_lock = self.lock.__exit__
+        self._notify_suffices = notify_suffices
+        self._sleepers: dict[Any, Sleeper] = {}
+        self._closed_for_good: Callable[[], Exception] | None = None
         """The value of `closed` apart from any move, such as a queue's ShutDown."""
-        self.turned_out: list[Sleeper] = []
+        self.evicted: list[Sleeper] = []
         """The threads that were waiting when it closed, in order."""
         self.closed: Callable[[], Exception] | None = None
         """Once closed, makes the exception that callers get."""
@@ -105,35 +114,35 @@ class Monitor(_threading.Condition):
     def close(self, why: Callable[[], Exception]) -> None:
         """Closes the monitor and wakes all waiters. The lock must be held."""
         if why is not Moved:
-            self._room_stays = why
+            self._closed_for_good = why
         self.closed = why
-        self.turned_out = [self._room_sleepers[waiter] for waiter in self._waiters]  # type: ignore[attr-defined]
+        self.evicted = [self._sleepers[waiter] for waiter in self._waiters]  # type: ignore[attr-defined]
         try:
-            self._room_turn_out()
+            self._evict()
         except BaseException:  # an interrupt must not leave some of them asleep
-            self._room_turn_out()
+            self._evict()
             raise
 
-    def _room_turn_out(self) -> None:
-        for sleeper in self.turned_out:
-            sleeper.turned_out = True
+    def _evict(self) -> None:
+        for sleeper in self.evicted:
+            sleeper.evicted = True
         self.notify_all()
 
     def open(self) -> None:
         """Reopens after a failed move. The evicted waiters retry here."""
-        self.closed = self._room_stays
-        for sleeper in self.turned_out:
+        self.closed = self._closed_for_good
+        for sleeper in self.evicted:
             sleeper.leave()
 
     def check(self) -> None:
         """Raises if the monitor is closed."""
         if self.closed is not None:
-            raise self._room_refusal()
+            raise self._closed_error()
 
     def __enter__(self) -> bool:
         taken = False
         try:
-            for taken in self._room_taker:
+            for taken in self._taker:
                 break
             if self.closed is None:
                 return taken
@@ -142,10 +151,10 @@ class Monitor(_threading.Condition):
                 self.lock.release()
             raise
         self.lock.release()
-        raise self._room_refusal()
+        raise self._closed_error()
 
     if not TYPE_CHECKING:
-        __exit__ = WayOut(operator.attrgetter("_room_leave"))
+        __exit__ = Forwarded(operator.attrgetter("_exit_lock"))
 
     def wait(self, timeout: float | None = None) -> bool:
         """As `threading.Condition.wait`, but an interrupt or a timeout never swallows a notification."""
@@ -153,7 +162,7 @@ class Monitor(_threading.Condition):
         begun = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
         waiter.acquire()
-        sleeper = self._room_sleepers[waiter] = Sleeper()
+        sleeper = self._sleepers[waiter] = Sleeper()
         self._waiters.append(waiter)  # type: ignore[attr-defined]
         self.lock.release()
         notified = False
@@ -164,27 +173,27 @@ class Monitor(_threading.Condition):
                 notified = waiter.acquire(True, timeout) if timeout > 0 else waiter.acquire(False)
         except BaseException:
             sleeper.leave()
-            if self._room_back(waiter, notified=notified):
+            if self._reacquire(waiter, notified=notified):
                 self.notify()
             raise
-        notified = self._room_back(waiter, notified=notified)
-        if sleeper.turned_out or (self.closed is not None and not self._room_lets_go):
-            raise self._room_refusal(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
+        notified = self._reacquire(waiter, notified=notified)
+        if sleeper.evicted or (self.closed is not None and not self._notify_suffices):
+            raise self._closed_error(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
         return notified
 
-    def _room_refusal(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
+    def _closed_error(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
         error = (self.closed or Moved)()
         if isinstance(error, Moved):
             error.sleeper, error.remaining = sleeper, remaining
         return error
 
-    def _room_back(self, waiter: Any, *, notified: bool) -> bool:
+    def _reacquire(self, waiter: Any, *, notified: bool) -> bool:
         """Reacquires the lock. Returns whether the waiter was notified, perhaps only just now."""
         self.lock.acquire()
         notified = notified or waiter.acquire(False)
         if waiter in self._waiters:  # type: ignore[attr-defined]
             self._waiters.remove(waiter)  # type: ignore[attr-defined]
-        del self._room_sleepers[waiter]
+        del self._sleepers[waiter]
         return notified
 
 
@@ -198,7 +207,7 @@ class Monitored(Local):
         self._local = local
         if has_complaint(self):
             self._local_close()  # so that the first use takes the slow path, which warns
-        homes.add(weakref.ref(self, forget))
+        local_objects.add(weakref.ref(self, forget))
 
     def _local_monitors(self) -> tuple[Monitor, ...]:
         """All its monitors, which share one lock."""
@@ -226,7 +235,7 @@ class Monitored(Local):
     def _local_line_up(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
         """Begins `wait` in the group for each evicted waiter, under that thread's token."""
         client = runtime.client()
-        for sleeper in self._local._cond.turned_out:
+        for sleeper in self._local._cond.evicted:
             if not sleeper.gone:
                 call = client.begin(self._proxy_target, "wait", (*arguments, token_of(sleeper.ident)), policy)
                 sleeper.call = client, call
@@ -240,7 +249,7 @@ class Monitored(Local):
 
     def _local_move(self) -> None:
         if has_complaint(self):
-            self._local_use()
+            self._local_first_use()
         try:
             twin = self._local_twin()
             attach(twin)
@@ -252,21 +261,21 @@ class Monitored(Local):
         except BaseException:
             if isinstance(self, Local):
                 self._local_reopen()
-                self._local_stay()
+                self._local_abort_move()
             raise
         finally:
             moving.pop(id(self), None)
 
-    def _local_left(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
         """An object in its initial state has nothing to send; the fork attaches it together with all others."""
-        self._local_known()
+        self._local_make_target()
         if not self._local_close(if_new=True):
             return False
         self.__class__ = self._local_shared
         forget(reference)
         return True
 
-    def _local_use(self) -> None:
+    def _local_first_use(self) -> None:
         """Reopens the monitors at the first use, and issues the pending warning."""
         self._local_reopen()
         self._proxy_complain()
@@ -284,7 +293,7 @@ def _wait_for_others(lock: Any) -> None:
 
 
 def attach(twin: Any) -> None:
-    if not twin._ask(*twin._proxy_probe, WAIT_EVENT, soon_s()).session:
+    if not twin._ask(*twin._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
         raise GroupUnreachable(f"{twin._proxy_target} cannot be shared: the group does not answer")
 
 
@@ -295,8 +304,8 @@ def moved_to(proxy: Any) -> Any:
     with sharing:
         if isinstance(proxy, Monitored):
             if has_complaint(proxy):
-                proxy._local_use()
-            elif on_its_way(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
+                proxy._local_first_use()
+            elif moving_twin(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
                 return _InTheGroup(proxy)
         return proxy
 

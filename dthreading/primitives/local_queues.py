@@ -240,6 +240,6 @@ class MonitoredQueue(Monitored):
         """Makes the child's queue raise: the items stay with the parent, and an empty queue would hide that."""
         self._local = self._local_kind(0)
         told = functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
-        for room in self._local_monitors():
-            with room.lock:
-                room.close(told)
+        for monitor in self._local_monitors():
+            with monitor.lock:
+                monitor.close(told)

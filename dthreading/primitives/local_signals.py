@@ -20,9 +20,9 @@ from dthreading.session.calls import WAIT_BARRIER, WAIT_EVENT
 __all__ = ["LocalBarrier", "LocalBoundedSemaphore", "LocalEvent", "LocalSemaphore"]
 
 
-def _in_a_room(local: Any, *, lets_go: bool = False) -> Any:
+def _with_monitor(local: Any, *, notify_suffices: bool = False) -> Any:
     """Replaces the condition of a standard library primitive with a `Monitor`."""
-    local._cond = Monitor(lets_go=lets_go)
+    local._cond = Monitor(notify_suffices=notify_suffices)
     return local
 
 
@@ -30,7 +30,7 @@ class LocalEvent(Event, Monitored, shared=Event):
     """A private Event."""
 
     def _local_begin(self) -> None:
-        self._local_readable = local = _in_a_room(_threading.Event(), lets_go=True)
+        self._local_readable = local = _with_monitor(_threading.Event(), notify_suffices=True)
         self._local_open(local)
 
     def is_set(self) -> bool:
@@ -91,7 +91,7 @@ class LocalEvent(Event, Monitored, shared=Event):
 
     def _local_inherited(self, why: object) -> None:
         up = self._local._flag
-        self._local = self._local_readable = _in_a_room(_threading.Event(), lets_go=True)
+        self._local = self._local_readable = _with_monitor(_threading.Event(), notify_suffices=True)
         self._local._flag = up
 
     def __repr__(self) -> str:
@@ -104,7 +104,7 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
     _local_kind: ClassVar[Any] = _threading.Semaphore
 
     def _local_begin(self, value: int) -> None:
-        local = _in_a_room(self._local_kind(value))
+        local = _with_monitor(self._local_kind(value))
         local._initial_value = value
         self._local_open(local)
 
@@ -140,7 +140,7 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
 
     def _local_inherited(self, why: object) -> None:
         local = self._local
-        self._local = _in_a_room(self._local_kind(local._initial_value))
+        self._local = _with_monitor(self._local_kind(local._initial_value))
         self._local._initial_value = local._initial_value
 
     if not TYPE_CHECKING:
@@ -168,7 +168,7 @@ class MonitoredBarrier(_threading.Barrier):
     def __init__(self, parties: int, action: Any) -> None:
         super().__init__(parties, action)
         # An RLock knows its owner: the action runs with it held, and may be what shares the barrier.
-        self._cond = Monitor(_threading.RLock(), lets_go=True)
+        self._cond = Monitor(_threading.RLock(), notify_suffices=True)
 
     def _enter(self) -> None:
         """A thread that waited here for the last phase to drain has not passed yet, so it must follow a move."""

@@ -20,7 +20,7 @@ from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.primitives import large_items
 from dthreading.primitives.interpreter import in_one_step
-from dthreading.primitives.local import on_its_way, sharing
+from dthreading.primitives.local import moving_twin, sharing
 from dthreading.primitives.local_monitor import Monitored, Moved, moved_to
 from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.simple_queue import SimpleQueue
@@ -207,7 +207,7 @@ def _elsewhere(queue: Any, line: Line) -> Any:
 def _takes_back(queue: Any, line: Line, item: Any) -> bool:
     """Takes back an item that was just put into a closed line. False: the move has sent it, or will."""
     with sharing:
-        if on_its_way(queue) is not None:
+        if moving_twin(queue) is not None:
             return False  # this very thread is moving the queue, and checks for late items last
         rest: deque[Any] = deque()
         pour(line.items, rest)

@@ -36,7 +36,7 @@ class Ownable(Keepable):
     """What Lock and RLock share, and what a Condition needs of either."""
 
     __slots__ = (
-        "_local_door",
+        "_local_closing",
         "_local_exit",
         "_local_lock",
         "_local_release",
@@ -58,7 +58,7 @@ class Ownable(Keepable):
     _local_exit: Any
     _local_release: Any
     """The ways out."""
-    _local_door: Any
+    _local_closing: Any
     """None until somebody begins to move it."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:

@@ -11,7 +11,7 @@ second half of those 16: a mark, the start time of the process, and a value that
 
 from typing import Final, NamedTuple
 
-__all__ = ["RANDOM_BYTES", "home_in", "is_marked", "marked", "nonce", "presence_of", "process_in", "program_in"]
+__all__ = ["RANDOM_BYTES", "is_marked", "marked", "nonce", "pid_space_in", "presence_of", "process_in", "program_in"]
 
 RANDOM_BYTES: Final = 16
 
@@ -26,19 +26,19 @@ class SessionOwner(NamedTuple):
     program: bytes
 
 
-def nonce(fresh: bytes, home: bytes, process: int) -> bytes:
+def nonce(fresh: bytes, pid_space: bytes, process: int) -> bytes:
     """The nonce for a session of that process; `pid_space` is empty where the system does not tell."""
     assert len(fresh) == RANDOM_BYTES
-    return b"%s%s/%d" % (fresh, home, process) if home else fresh
+    return b"%s%s/%d" % (fresh, pid_space, process) if pid_space else fresh
 
 
-def process_in(nonce: bytes, home: bytes) -> int:
+def process_in(nonce: bytes, pid_space: bytes) -> int:
     """The pid of the session's process; 0 if it is in another pid space, or the nonce does not say."""
     at, slash, process = nonce[RANDOM_BYTES:].rpartition(b"/")
-    return int(process) if home and at == home and slash and process.isdigit() and len(process) < 10 else 0
+    return int(process) if pid_space and at == pid_space and slash and process.isdigit() and len(process) < 10 else 0
 
 
-def home_in(nonce: bytes) -> bytes:
+def pid_space_in(nonce: bytes) -> bytes:
     """The pid space of the session's process."""
     return nonce[RANDOM_BYTES:].rpartition(b"/")[0]
 

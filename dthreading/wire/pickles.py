@@ -144,35 +144,37 @@ class _Unpickler(pickle.Unpickler):
             " Define it in a module that both import"
         )
 
-    def _sentinel(self, home: str, name: str) -> object:
+    def _sentinel(self, defined_in: str, name: str) -> object:
         """The value of that global in this process."""
-        module: object = find_module(home)
-        if module is None and self._started is not None and self._started.name == home:
+        module: object = find_module(defined_in)
+        if module is None and self._started is not None and self._started.name == defined_in:
             place = find_started(self._started)
             module = sys.modules.get(place) if place else None
-        elif module is None and (self._started is not None or _is_library(home)):
-            module = import_module(home)
+        elif module is None and (self._started is not None or _is_library(defined_in)):
+            module = import_module(defined_in)
         if module is None:
             raise TypeError(
-                f"the item is the object() that its sender knows as {home}.{name}, and this process has not imported"
-                f" {home}. Define it in a module that both import"
+                f"the item is the object() that its sender knows as {defined_in}.{name}, and this process has not"
+                f" imported {defined_in}. Define it in a module that both import"
             )
-        return _checked(module, home, name)
+        return _checked(module, defined_in, name)
 
 
-def _checked(module: object, home: str, name: str) -> object:
+def _checked(module: object, defined_in: str, name: str) -> object:
     found: object = attrgetter(name)(module)
     if type(found) is not object:
-        raise TypeError(f"the item is the object() that its sender knows as {home}.{name}, which here is {found!r}")
+        raise TypeError(
+            f"the item is the object() that its sender knows as {defined_in}.{name}, which here is {found!r}"
+        )
     return found
 
 
-def _is_library(home: str) -> bool:
+def _is_library(defined_in: str) -> bool:
     """Whether it is an installed module, and so safe to import. Any other may be the sender's own program."""
     from importlib.util import find_spec  # noqa: PLC0415 - few ask
 
     try:
-        spec = find_spec(home)
+        spec = find_spec(defined_in)
     except (ImportError, ValueError):
         return False
     return spec is not None and (not spec.has_location or is_installed(spec.origin or ""))
@@ -190,9 +192,9 @@ _known_globals: dict[int, tuple[object, str, str]] = {}
 """id -> (the sentinel, its module, its name): the search through all modules is done once for each sentinel."""
 
 
-def global_named(home: str, name: str) -> object:
+def global_named(defined_in: str, name: str) -> object:
     """The function that a sentinel's pickle names. `_Unpickler` substitutes its own."""
-    return _Unpickler(b"", None)._sentinel(home, name)  # noqa: SLF001
+    return _Unpickler(b"", None)._sentinel(defined_in, name)  # noqa: SLF001
 
 
 # Released clients know it under this module and name.
@@ -218,13 +220,13 @@ def _name_of_global(sentinel: object) -> tuple[str, str]:
     found = dotted_name(sentinel)
     if found is None:
         raise TypeError(_BARE_OBJECT)
-    home, name = module_name(found[0]) or "", found[1]
-    _known_globals[id(sentinel)] = (sentinel, home, name)
-    return home, name
+    defined_in, name = module_name(found[0]) or "", found[1]
+    _known_globals[id(sentinel)] = (sentinel, defined_in, name)
+    return defined_in, name
 
 
-def _lookup(home: str, name: str) -> object:
+def _lookup(defined_in: str, name: str) -> object:
     try:
-        return attrgetter(name)(find_module(home))
+        return attrgetter(name)(find_module(defined_in))
     except AttributeError:
         return None

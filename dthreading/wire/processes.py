@@ -11,10 +11,11 @@ import os
 from io import open
 from typing import Final, NamedTuple
 
-from dthreading.wire.nonces import RANDOM_BYTES, home_in, marked, nonce, process_in
+from dthreading.wire.nonces import RANDOM_BYTES, marked, nonce, pid_space_in, process_in
 
 __all__ = [
-    "PRESENT", "Process", "contained", "find", "fresh_nonce", "home", "is_alive", "lock_file", "nonce_of", "stack_of",
+    "PRESENT", "Process", "contained", "find", "fresh_nonce", "is_alive", "lock_file", "nonce_of", "pid_space",
+    "stack_of",
 ]  # fmt: skip
 
 PRESENT: Final = "present"
@@ -69,7 +70,7 @@ def is_alive(name: str) -> bool:
     return pid.isdecimal() and str(find(int(pid))) == name
 
 
-def home() -> bytes:
+def pid_space() -> bytes:
     """Identifies this boot and pid namespace; see `nonces`."""
     try:
         with open("/proc/sys/kernel/random/boot_id", "rb") as file:
@@ -85,15 +86,15 @@ def fresh_nonce() -> bytes:
 
 def nonce_of(process: Process) -> bytes:
     """A nonce for a session of that process."""
-    return nonce(marked(os.urandom(RANDOM_BYTES), process.began, process.stack), home(), process.pid)
+    return nonce(marked(os.urandom(RANDOM_BYTES), process.began, process.stack), pid_space(), process.pid)
 
 
 def contained(nonce: bytes) -> int:
     """The pid, as we see it, of a session's process that runs in a container visible to us; else 0."""
-    boot, _, space = home_in(nonce).partition(b" ")
-    if not boot or boot != home().partition(b" ")[0]:
+    boot, _, space = pid_space_in(nonce).partition(b" ")
+    if not boot or boot != pid_space().partition(b" ")[0]:
         return 0
-    inside = b"%d" % process_in(nonce, home_in(nonce))
+    inside = b"%d" % process_in(nonce, pid_space_in(nonce))
     with contextlib.suppress(OSError):
         numbers = os.listdir("/proc") if _shows_our_numbers() else []
         for pid in sorted(map(int, filter(str.isdecimal, numbers)), reverse=True)[:NEWEST]:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
 
-__all__ = ["TABLES", "Book", "Table"]
+__all__ = ["TABLES", "Table", "Tracker"]
 
 _NOTHING: Final[Any] = object()
 
@@ -31,7 +31,7 @@ class _Row(NamedTuple):
     """Key and value, pickled. Empty: it is resident."""
 
 
-class Book:
+class Tracker:
     """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since."""
 
     def __init__(self, table: Any, base: Any, number: int) -> None:
@@ -179,7 +179,7 @@ class Table:
     __slots__ = ()
 
     base: Any
-    book: Book
+    tracker: Tracker
 
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
         return cls.base(*arguments, **named)  # whoever copies one gets a plain one
@@ -188,7 +188,7 @@ class Table:
     def made(cls, number: int) -> Any:
         """Makes an empty table."""
         table = cls.base.__new__(cls)
-        table.book = Book(table, cls.base, number)
+        table.tracker = Tracker(table, cls.base, number)
         return table
 
     @property  # type: ignore[misc]
@@ -202,29 +202,29 @@ class Table:
         return self.base.__iter__(self)
 
     def __getitem__(self, key: Any) -> Any:
-        if key in self.book.mutable and self.base.__contains__(self, key):
-            self.book.touched[key] = None
+        if key in self.tracker.mutable and self.base.__contains__(self, key):
+            self.tracker.touched[key] = None
         return self.base.__getitem__(self, key)
 
     def __setitem__(self: Any, key: Any, value: Any) -> None:
         if key not in self:
-            self.book.touched.pop(key, None)
-        self.book.touched[key] = None
+            self.tracker.touched.pop(key, None)
+        self.tracker.touched[key] = None
         self.base.__setitem__(self, key, value)
 
     def __delitem__(self, key: Any) -> None:
         self.base.__delitem__(self, key)
-        self.book.gone.add(key)
-        self.book.touched.pop(key, None)
+        self.tracker.gone.add(key)
+        self.tracker.touched.pop(key, None)
 
     def get(self: Any, key: Any, default: Any = None) -> Any:
         return self[key] if key in self else default  # noqa: SIM401 - this is `get`
 
     def values(self: Any) -> Any:
-        return _Values(self) if self.book.mutable else self.base.values(self)
+        return _Values(self) if self.tracker.mutable else self.base.values(self)
 
     def items(self: Any) -> Any:
-        return _Items(self) if self.book.mutable else self.base.items(self)
+        return _Items(self) if self.tracker.mutable else self.base.items(self)
 
     def setdefault(self: Any, key: Any, default: Any = None) -> Any:
         if key not in self:
@@ -247,8 +247,8 @@ class Table:
         return key, self.pop(key)
 
     def clear(self: Any) -> None:
-        self.book.gone.update(self)
-        self.book.touched.clear()
+        self.tracker.gone.update(self)
+        self.tracker.touched.clear()
         self.base.clear(self)
 
     def update(self: Any, /, *others: Any, **named: Any) -> None:
@@ -269,9 +269,9 @@ class Table:
 def _move_to_end(self: Any, key: Any, last: bool = True) -> None:
     OrderedDict.move_to_end(self, key, last)
     for moved in (key,) if last else self:  # entries come back in the order of their serials
-        self.book.gone.add(moved)
-        self.book.touched.pop(moved, None)
-        self.book.touched[moved] = None
+        self.tracker.gone.add(moved)
+        self.tracker.touched.pop(moved, None)
+        self.tracker.touched[moved] = None
 
 
 def _missing(self: Any, key: Any) -> Any:
@@ -284,7 +284,7 @@ def _missing(self: Any, key: Any) -> Any:
 
 def _table_class(base: type) -> Any:
     own: dict[type, Any] = {OrderedDict: {"move_to_end": _move_to_end}, defaultdict: {"__missing__": _missing}}
-    return type(base.__name__, (Table, base), {"__slots__": ("book",), "base": base, **own.get(base, {})})
+    return type(base.__name__, (Table, base), {"__slots__": ("tracker",), "base": base, **own.get(base, {})})
 
 
 TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}

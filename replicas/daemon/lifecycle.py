@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.processes import contained, home
+from dthreading.wire.processes import contained, pid_space
 from replicas.daemon.disk.data_directory import ending_with_storage, open_storage
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.dns_process import DnsProcess
@@ -251,7 +251,7 @@ class _Service:
             upgrades=True,
             on_demand=self._options.embedded,  # another of its user's environments may start it next, with older code
         )
-        core.lives_in(home(), contained)
+        core.lives_in(pid_space(), contained)
         durable = self._storage.recovered.durable
         core.replayed = durable.snapshot_slot + len(durable.entries)
         core.sharing.shares = Shares.of(self._options.calls_per_second_max, self._options.queued_mb_max)

@@ -238,8 +238,8 @@ class DatabaseLog:
 
     @property
     def due(self) -> bool:
-        wishes = self._planned or self._read_due or self._next or self._tokens or self.hands_over
-        return bool(wishes and self._asked is None) or not self._output.is_empty
+        has_work = self._planned or self._read_due or self._next or self._tokens or self.hands_over
+        return bool(has_work and self._asked is None) or not self._output.is_empty
 
     def take(self) -> Output:
         if self._asked is None and not self.verdict:
@@ -348,7 +348,7 @@ class DatabaseLog:
         if self._term and (not is_ours or (self.leads and found.last != self.chosen)):
             self._stand_back()
         # A backup names a leader of its time. Had anybody taken a term since it was restored, its home would be here.
-        is_past = found.term < self.promised.round and found.home != found.here
+        is_past = found.term < self.promised.round and found.recorded != found.here
         if found.leader != self.replica and not is_past:
             self._led, self._unanswered = False, None
         self.ballot = Ballot(found.term, found.leader)
@@ -387,7 +387,7 @@ class DatabaseLog:
         if doubt >= Doubt.LOSS and not self._led and (found.leader or knows_more):
             # After the last leader, those go first who know more than the database.
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
-        elif doubt >= Doubt.LOSS and self._led and found.home != found.here:
+        elif doubt >= Doubt.LOSS and self._led and found.recorded != found.here:
             # A later leader's whole term may be lost. He sees that, and goes first: nobody else knows of it.
             stands = found.term < self.promised.round or now_ms >= self._back_ms
         else:
@@ -410,9 +410,9 @@ class DatabaseLog:
         return is_connected and found.leader != self.replica and now_ms < self._silent_ms
 
     def _doubt(self, found: Found) -> Doubt:
-        if found.here.system != found.home.system:
+        if found.here.system != found.recorded.system:
             return Doubt.COPIED
-        has_moved = found.here.timeline != found.home.timeline
+        has_moved = found.here.timeline != found.recorded.timeline
         if found.last < self.chosen or (has_moved and not found.synchronous):
             return max(found.doubt, Doubt.LOSS)
         return max(found.doubt, Doubt.MOVED if has_moved else Doubt.NONE)

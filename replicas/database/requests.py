@@ -27,7 +27,7 @@ class Doubt(IntEnum):
     """It is another database altogether, and the first one may live on: the group takes a descendant's id, too."""
 
 
-class Home(NamedTuple):
+class Location(NamedTuple):
     """Which database this is."""
 
     system: str
@@ -99,9 +99,9 @@ class Found(NamedTuple):
     busy: bool
     """Whether the database is at work on a question of the leader's: then it is not he who is slow."""
     doubt: Doubt
-    home: Home
+    recorded: Location
     """As the last `Take` has noted it; `here` is what it is now."""
-    here: Home
+    here: Location
     synchronous: bool
     """Whether commits waited for a standby then; `waits` is whether they do now."""
     waits: bool

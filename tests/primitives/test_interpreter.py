@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, WayOut, holder_of, in_one_step, wait_for_exits
+from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, holder_of, in_one_step, wait_for_exits
 
 
 def test_an_rlock_tells_other_threads_who_has_it(background):
@@ -93,7 +93,7 @@ def test_no_interrupt_comes_between_a_grant_and_the_variable_of_a_loop(interrupt
 
 def test_no_interrupt_comes_before_a_way_out(interrupt):
     class Guarded:
-        __exit__ = WayOut(operator.attrgetter("lock.__exit__"))
+        __exit__ = Forwarded(operator.attrgetter("lock.__exit__"))
         lock = _thread.allocate_lock()
 
         def __enter__(self):

@@ -80,15 +80,15 @@ def test_the_first_fence_shares_it_while_it_is_held(kind, late_group):
 
 def test_a_dropped_lock_is_gone_at_once(kind):
     """Nothing while local keeps it, and no collection is needed."""
-    known = len(local.homes)
+    known = len(local.local_objects)
     lock = kind()
     with lock:
         pass
     gone = weakref.ref(lock)
-    assert len(local.homes) == known + 1
+    assert len(local.local_objects) == known + 1
     del lock
     assert gone() is None
-    assert len(local.homes) == known
+    assert len(local.local_objects) == known
 
 
 def test_an_rlock_moves_with_its_owner_and_depth(late_group, background):

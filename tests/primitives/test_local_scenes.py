@@ -157,10 +157,10 @@ WAYS = {"a copy": copy.copy, "a fork": lambda _: forking._before_fork()}
 @pytest.fixture(autouse=True)
 def _nothing_else_at_home():
     """A fork would share what other tests have left."""
-    others = set(local.homes)
-    local.homes.clear()
+    others = set(local.local_objects)
+    local.local_objects.clear()
     yield
-    local.homes.update(others)
+    local.local_objects.update(others)
 
 
 @pytest.mark.deep
@@ -269,7 +269,7 @@ def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, backgr
 
 def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, background, monkeypatch):
     """It is shared after the last phase has drained, and before he has the barrier's lock again."""
-    barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._room_back
+    barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
     room, drains, shared = barrier._local._cond, threading.Event(), threading.Event()
 
     def late(*arguments, **options):
@@ -278,7 +278,7 @@ def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, ba
 
     slow = background(barrier.wait)
     until(lambda: room._waiters)
-    monkeypatch.setattr(local_monitor.Monitor, "_room_back", late)
+    monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
     fast = background(lambda: (barrier.wait(), barrier.wait()))
     until(lambda: barrier._local._state == 1 and room._waiters)
     drains.set()
@@ -294,13 +294,13 @@ def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, ba
 def test_who_is_on_his_way_to_the_group_misses_nothing(way, late_group, background, monkeypatch):
     """Neither a flag that is up for a moment, nor a reset; and he counts as waiting."""
     event, barrier, done = dthreading.Event(), dthreading.Barrier(2), threading.Event()
-    come_back = local_monitor.Monitor._room_back
+    come_back = local_monitor.Monitor._reacquire
 
     def late(*arguments, **options):
         assert done.wait(WAIT_S)
         return come_back(*arguments, **options)
 
-    monkeypatch.setattr(local_monitor.Monitor, "_room_back", late)
+    monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
     waiter, party = background(event.wait, WAIT_S / 2), background(barrier.wait)
     until(lambda: event._local._cond._waiters and barrier._local._cond._waiters)
     way(event), way(barrier)

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from replicas.database.requests import Append, Batch, Confirm, Doubt, Found, Home, Question, Read, Take, Written
+from replicas.database.requests import Append, Batch, Confirm, Doubt, Found, Location, Question, Read, Take, Written
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.types import Member
 from replicas.storage import SnapshotHeader
@@ -14,7 +14,7 @@ from replicas.storage import SnapshotHeader
 READ_BATCHES = 3
 """Few, so that most logs are read in parts."""
 
-FIRST_HOME = Home("system", "1")
+FIRST_LOCATION = Location("system", "1")
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class Rows:
     leader: int = 0
     beat: int = 0
     doubt: Doubt = Doubt.NONE
-    home: Home = FIRST_HOME
+    recorded: Location = FIRST_LOCATION
     synchronous: bool = False
 
 
@@ -37,7 +37,7 @@ class Database:
 
     def __init__(self, header: SnapshotHeader, contents: Any) -> None:
         self.rows = Rows(header, contents)
-        self.here = FIRST_HOME
+        self.here = FIRST_LOCATION
         self.synchronous = False
         self.connected: dict[int, str] = {}
         """By replica, its address."""
@@ -53,7 +53,7 @@ class Database:
                 self.rows = replace(rows, beat=rows.beat + (rows.leader == replica))
                 return self._found(after)
             case Take(former, term, leader, doubt) if former == rows.term:
-                noted = {"doubt": max(doubt, rows.doubt), "home": self.here, "synchronous": self.synchronous}
+                noted = {"doubt": max(doubt, rows.doubt), "recorded": self.here, "synchronous": self.synchronous}
                 self.rows = replace(rows, term=term, leader=leader, **noted)
             case Append(term, batch, begins) if term == rows.term and (begins or rows.synchronous == self.synchronous):
                 if batch.first - 1 not in {rows.header.slot, *(known.last for known in rows.log)}:
@@ -76,7 +76,7 @@ class Database:
             beat=rows.beat,
             busy=False,
             doubt=rows.doubt,
-            home=rows.home,
+            recorded=rows.recorded,
             here=self.here,
             synchronous=rows.synchronous,
             waits=self.synchronous,

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Questions about members over simulated connections, and the newcomer that asks to be let in.
 
-What daemon/join_request.py does with tasks and sockets is said here once more without them; the question, its
+What `JoinRequest` does with tasks and sockets is said here once more without them; the question, its
 answers and the admission are the shipping ones.
 """
 
@@ -25,7 +25,7 @@ ENDED = "ended"
 AGAIN_MS = 100
 PAUSE_MS = 500
 ANSWER_MS = 1_000
-"""As in daemon/join_request.py, but that a replica that is down is given up sooner: nobody refuses a connection."""
+"""As in `JoinRequest`, but that a replica that is down is given up sooner: nobody refuses a connection."""
 
 
 def node_of(address: str) -> int:

@@ -171,13 +171,13 @@ def homes(baton: Baton) -> Iterator[None]:
         (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),
     ]
-    former = set(local.homes)
-    local.homes.clear()
+    former = set(local.local_objects)
+    local.local_objects.clear()
     with ExitStack() as stack:
         for where, values in changes:
             stack.enter_context(mock.patch.multiple(where, **values))
         yield
-    local.homes.update(former)
+    local.local_objects.update(former)
 
 
 def _but(module: Any, **others: Callable[[], Any]) -> Any:

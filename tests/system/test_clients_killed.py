@@ -33,7 +33,7 @@ NEVER = "600"
 
 UNKNOWN = """
     import dthreading.wire.processes
-    dthreading.wire.processes.home = bytes
+    dthreading.wire.processes.pid_space = bytes
 """
 """Nobody can tell whose session it is, as where there is no /proc, or in another container."""
 

@@ -24,7 +24,7 @@ from replicas.database.requests import (
     Confirm,
     Doubt,
     Found,
-    Home,
+    Location,
     Lost,
     Question,
     Read,
@@ -61,14 +61,14 @@ class Link:
         self,
         loop: Loop,
         replica: int,
-        connect: Callable[[], tuple[Connection, Home]],
+        connect: Callable[[], tuple[Connection, Location]],
         heard: Callable[[Answer], None],
         refused: Callable[[CannotGoOn], None],
     ) -> None:
         self._loop, self._replica, self._connect, self._heard, self._refused = loop, replica, connect, heard, refused
         self._connection: Connection | None = None
         self._given_up: Connection | None = None
-        self._local = Home("", "")
+        self._location = Location("", "")
         self._descriptor = -1
         self._question: Question | None = None
         self._result: PGresult | None = None
@@ -123,8 +123,8 @@ class Link:
             except CannotGoOn as error:
                 self._loop.call_soon_threadsafe(self._refused, error)
 
-    def _connected(self, connection: Connection, home: Home) -> None:
-        self._connection, self._local = connection, home
+    def _connected(self, connection: Connection, location: Location) -> None:
+        self._connection, self._location = connection, location
         connection.add_notice_handler(self._warned)
         # libpq closes its own when the connection breaks, before we can say so to epoll.
         self._descriptor = os.dup(connection.fileno())
@@ -166,7 +166,7 @@ class Link:
             case Read(after):
                 name, values = b"read", (after, self._replica)
             case Take(former, term, leader, doubt):
-                name, values = b"take", (former, term, leader, int(doubt), *self._local)
+                name, values = b"take", (former, term, leader, int(doubt), *self._location)
             case _:
                 raise AssertionError(self._question)
         formats = [int(type(value) is bytes) for value in values]
@@ -218,7 +218,7 @@ class Link:
             kinds[kind[-1]].append(([*map(int, numbers[1:-1].split(b","))], data))
         (term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy), words = kinds[0][0]
         group, system, timeline, table = words.decode().split("\n")
-        if not self._local.system.endswith(f"/{table}"):  # a dump was restored in one transaction
+        if not self._location.system.endswith(f"/{table}"):  # a dump was restored in one transaction
             raise psycopg.OperationalError("its tables were replaced")
         return Found(
             group=group,
@@ -227,8 +227,8 @@ class Link:
             beat=beat,
             busy=bool(busy),
             doubt=Doubt(doubt),
-            home=Home(system, timeline),
-            here=self._local,
+            recorded=Location(system, timeline),
+            here=self._location,
             synchronous=bool(synchronous),
             waits=bool(waits),
             servers=tuple((Member(server, address.decode(), b""), knows) for (server, knows), address in kinds[1]),

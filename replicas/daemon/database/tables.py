@@ -17,7 +17,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings.address import Address
-from replicas.database.requests import Doubt, Home
+from replicas.database.requests import Doubt, Location
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.storage import SnapshotHeader
 
@@ -158,9 +158,9 @@ class Connection(psycopg.Connection[tuple[Any, ...]]):
 
         def watched() -> Generator[Any, Any, Any]:
             try:
-                wish, moved_s = next(gen), time.monotonic()
-                while (ready := (yield wish)) or time.monotonic() < moved_s + SILENCE_S:
-                    wish = gen.send(ready)
+                awaited, moved_s = next(gen), time.monotonic()
+                while (ready := (yield awaited)) or time.monotonic() < moved_s + SILENCE_S:
+                    awaited = gen.send(ready)
                     moved_s = time.monotonic() if ready else moved_s
             except StopIteration as end:
                 return end.value
@@ -179,7 +179,7 @@ def reason(error: Exception) -> str:
     return " ".join(str(error).split())
 
 
-def _home_of(connection: Connection) -> Home:
+def _location_of(connection: Connection) -> Location:
     """Which database answers there. Where a service does not tell, each start of it counts as a failover."""
     # Tables that were made of a dump, or copied with their database, have other numbers.
     table = "'dthreading_group'::regclass::oid"
@@ -189,7 +189,7 @@ def _home_of(connection: Connection) -> Home:
         system, timeline = _row(connection, f"SELECT system_identifier, {timeline} FROM pg_control_system()")
     except (psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState):
         system, timeline = _row(connection, "SELECT '', extract(epoch FROM pg_postmaster_start_time())::text")
-    return Home(f"{system}/{place}", timeline)
+    return Location(f"{system}/{place}", timeline)
 
 
 def _row(connection: Connection, statement: str, *values: object) -> tuple[Any, ...]:
@@ -275,7 +275,7 @@ class Tables:
             statement = """
                 INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
                 VALUES (%s, %s, %s, %s, %s, %s, %s) ON CONFLICT DO NOTHING"""
-            is_new = bool(connection.execute(statement, (*group, *_home_of(connection))).rowcount)
+            is_new = bool(connection.execute(statement, (*group, *_location_of(connection))).rowcount)
             if not is_new:
                 connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
             return is_new
@@ -308,7 +308,7 @@ class Tables:
             connection.execute(f"DELETE FROM dthreading_server s WHERE id < %s AND NOT EXISTS ({_CONNECTED})", row)
             return int(row[0])
 
-    def connect_log(self, replica: int, address: str) -> tuple[Connection, Home]:
+    def connect_log(self, replica: int, address: str) -> tuple[Connection, Location]:
         """The connection for `STATEMENTS`, by which the others see that this replica is there."""
         statement = """
             INSERT INTO dthreading_server AS s VALUES (%s, %s, %s, %s, pg_backend_pid())
@@ -325,7 +325,7 @@ class Tables:
                 connection.execute("SET client_connection_check_interval = '1s'")
             for name, text in STATEMENTS.items():
                 connection.execute(f"PREPARE dthreading_{name} AS {text}")
-            return connection, _home_of(connection)
+            return connection, _location_of(connection)
 
     # --- snapshots
 

@@ -8,7 +8,7 @@ import fcntl
 from typing import TYPE_CHECKING
 
 from dthreading.wire.nonces import presence_of, process_in, program_in
-from dthreading.wire.processes import PRESENT, find, home, nonce_of
+from dthreading.wire.processes import PRESENT, find, nonce_of, pid_space
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,7 +27,7 @@ class Presence:
 
     def has_ended(self, nonce: bytes) -> bool:
         """Whether the program of that session has. One that is seen to run has only closed its descriptors."""
-        process = find(process_in(nonce, home()))
+        process = find(process_in(nonce, pid_space()))
         runs = process is not None and program_in(nonce_of(process)) == program_in(nonce)
         return not runs and _is_unlocked(self._folder / presence_of(nonce))
 

@@ -100,8 +100,8 @@ class Options:
     metrics: Address | None
     """Where a monitoring system asks; None: nowhere."""
     metrics_names: bool
+    """Whether the metrics name objects and programs."""
     page: Address | None
-    """Whether it is told names of objects and programs."""
     zone: str
     """Where its machine stands, in the operator's words: what fails together. "" when he does not say."""
     log_level: str
