@@ -137,13 +137,14 @@ __all__ = [
 ]
 
 _LATE = frozenset(__all__) - {*globals(), "excepthook"}
-"""Our names that are not imported above. All primitives are loaded when the first is asked for. That is before there is
-any lock, so no signal handler and no finalizer can have one that waits for the rest."""
+"""Our names that are imported lazily. All primitives are loaded when the first is asked for, before any lock exists, so
+no signal handler or finalizer can use a lock in the middle of that import.
+"""
 
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
 
 _PARTS = frozenset({"config", "naming", "primitives", "projects", "proxy", "session"})
-"""Modules that are found here without being imported by name."""
+"""Submodules that are imported on first access as attributes."""
 
 
 def _load(name: str) -> Any:

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What children of `multiprocessing` are told before they are given their work: the settings, and whose program it is.
+"""What children of `multiprocessing` inherit before they get their work: the settings, and which program they belong
+to.
 
-A forked child has both, and a spawned one the environment of its parent. One that comes from a fork server has the
-environment which that was started with: perhaps before `configure()` was called, perhaps by somebody else.
+A forked child has both, and a spawned one has its parent's environment. But a child of a fork server has the
+environment that the server was started with, perhaps before `configure()` was called.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ PREFIX: Final = "DTHREADING_"
 
 
 class _Inheritance:
-    """Stands in what every process of `multiprocessing` hands down to its children, and is unpacked there before their
-    arguments are.
+    """Placed in the configuration that `multiprocessing` hands down to each child, which unpickles it before its
+    arguments.
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -38,7 +39,7 @@ def _unpack(program: str, settings: dict[str, str]) -> _Inheritance:
 
 
 def tell() -> None:
-    """The children of this process are told from now on, if it may have any."""
+    """Makes this process's children inherit from now on, if `multiprocessing` is imported."""
     process = sys.modules.get("multiprocessing.process")
     if process is not None:
         process.current_process()._config.setdefault("dthreading", _Inheritance())  # noqa: SLF001 - there is no other way

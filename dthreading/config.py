@@ -241,7 +241,7 @@ def current() -> Settings:
 
 
 def bind() -> Settings:
-    """The settings, which from now on cannot name another group: the first use has come."""
+    """The settings, at the first use. From now on they cannot name another group."""
     return _bound if _bound is not None else _bind(_read(_given, os.environ))
 
 
@@ -273,8 +273,8 @@ def is_on(variable: str, *, default: bool) -> bool:
 
 
 def says_nothing() -> bool:
-    """Whether unnamed objects are made without a word: neither servers nor a mode of naming are configured."""
-    # Every constructor asks. `os.environ` raises two errors inside before it says no; below it is a dictionary.
+    """Whether unnamed objects are made without a warning: neither servers nor a mode of naming are configured."""
+    # Every constructor asks. A miss in `os.environ` raises two exceptions internally; its `_data` is a plain dict.
     variables = getattr(os.environ, "_data", {})
     if _NAMING in variables:
         return False

@@ -30,10 +30,10 @@ class Kind(NamedTuple):
     """One row."""
 
     name: str
-    """On the wire, and of its classes in the modules below."""
+    """The kind's name on the wire, and that of its classes in the modules below."""
     family: Family
     module: str
-    """Of the class that users make. Its private objects have the class that names this one as `shared=`."""
+    """The module of the public class. Private objects have the class that names this one as `shared=`."""
     model: str
     """The module in `testing.history.models` that says what it does."""
 

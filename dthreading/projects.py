@@ -35,20 +35,20 @@ if TYPE_CHECKING:
 __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 
 TYPED: Final = ("<stdin>", "<python-input-")
-"""How the interpreter calls the text that is typed after `python -i program.py`, among that program's names."""
+"""The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
 
 _OURS: Final = os.path.dirname(__file__) + os.sep
 
 
 class Place:
-    """Where the text of a module is: looked up when it makes its first object, since its folder may be moved later."""
+    """Where a module's source is. Looked up when it makes its first object, since its folder may be moved later."""
 
     __slots__ = ("_file", "_is_own", "_project", "module")
 
     def __init__(self, file: str | None) -> None:
         test_runs.notice()
         self._is_own = False
-        """Whether the file itself says whose it is."""
+        """Whether the file is the user's own, so that its path determines the project."""
         self._project = ""
         if file is None:
             self._file = f"typed in {os.urandom(8).hex()}"
@@ -62,7 +62,7 @@ class Place:
         folder, name = os.path.split(os.path.splitext(self._file)[0])
         below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
         self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
-        """As it is imported, whichever way it was started; "" for what was typed in."""
+        """The module's import name, however it was started; "" for what was typed in."""
 
     @property
     def file(self) -> str:
@@ -72,7 +72,7 @@ class Place:
     def namespace(self, *, named: bool) -> str:
         """Where the objects live that this module makes."""
         if not self._project:
-            self._project = program()  # once the first of them is used: now it is known what runs here
+            self._project = program()  # at first use, when it is known which program runs
         run = test_runs.current()
         project = of_run(self._project, run) if run else self._project
         if named:
@@ -84,11 +84,11 @@ _places: Final[dict[tuple[str | None, Any], Place]] = {}
 
 
 def place_of(module: dict[str, Any], text: str) -> Place:
-    """That of the module with these globals, for code whose text the interpreter calls `text`."""
+    """The place of the module with these globals. `text` is the `co_filename` of the calling code."""
     if text[:1] != "<":
         try:
             return _places[module["__file__"], module["__name__"]]
-        except (KeyError, TypeError):  # it is the first, or has whatever was put there
+        except (KeyError, TypeError):  # not cached yet, or `__file__` is missing or unhashable
             pass
     file = module.get("__file__")
     if not isinstance(file, str) or file.startswith("<") or text.startswith(TYPED):
@@ -99,7 +99,7 @@ def place_of(module: dict[str, Any], text: str) -> Place:
 
 
 def _fitting(namespace: str) -> str:
-    """`namespace` as it may travel. Paths may be longer than names."""
+    """`namespace` in a form that can be sent: paths may be longer than the limit on names."""
     encoded = readable(namespace).encode()
     if len(encoded) <= NAME_BYTES_MAX:
         return encoded.decode()
@@ -120,7 +120,7 @@ def shown(namespace: str) -> str:
 # --- the program ---------------------------------------------------------------------------------------------------
 
 _inherited: Final[list[str]] = []
-"""What the parent has said, in a child that `multiprocessing` has started."""
+"""The parent's program, in a child of `multiprocessing`."""
 
 
 def inherit(parents: str) -> None:
@@ -129,7 +129,7 @@ def inherit(parents: str) -> None:
 
 
 def program() -> str:
-    """The project that runs here: whose the objects are that installed code makes, or that are typed in."""
+    """The project of the running program, which owns the objects that installed or typed-in code makes."""
     if _inherited:
         return _inherited[0]
     main = getattr(sys.modules.get("__main__"), "__file__", None)

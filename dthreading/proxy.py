@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where pickles of version 0.1.0 look for what is in `primitives.proxy`, and its processes in ours."""
+"""An alias of `primitives.proxy`, under the name that pickles use, so that they work across versions since 0.1.0."""
 
 import sys
 

@@ -68,11 +68,11 @@ class _Way(NamedTuple):
     blocking: bool
     seconds: float | None
     reached: list[bool]
-    """Grows when the servers were asked, or told."""
+    """Non-empty once the base class's `_get` was called."""
 
 
 class _Ways(_threading.local):
-    """The calling thread's: a put inside another's `_put` has a way of its own."""
+    """The calling thread's present `_Way`. A put inside another queue's `_put` has its own."""
 
     way: _Way | None = None
 
@@ -200,7 +200,7 @@ class Queue(Taking, Generic[T]):
             taken_in, _ = parts[0]
             token = runtime.thread_token()
             arguments = (token, taken_in) if taken_in else (token,)
-            # Of what was taken here it cannot be too much, so nobody need wait to hear that.
+            # For an item that was taken here the call cannot be one too many, so there is no need to wait.
             if not taken_in or not runtime.client().tell(self._proxy_target, "task_done", arguments, CHANGE, taken_in):
                 self._ask("task_done", arguments, CHANGE)
             parts.popleft()
@@ -239,7 +239,7 @@ class Queue(Taking, Generic[T]):
         return not self._qsize()
 
     def full(self) -> bool:
-        """Whether as many as may be are in it at this moment."""
+        """Whether it has `maxsize` items or more at this moment."""
         size, maxsize, _, _ = self._state()
         return bool(0 < maxsize <= size)
 
@@ -289,7 +289,7 @@ class Queue(Taking, Generic[T]):
         way = _ways.way
         return way if way is not None and way.queue is self else _Way(self, blocking=True, seconds=None, reached=[])
 
-    def _priority(self, item: T) -> Priority | None:  # noqa: ARG002 - of a PriorityQueue
+    def _priority(self, item: T) -> Priority | None:  # noqa: ARG002 - used by PriorityQueue
         return None
 
     def _state(self) -> tuple[int, int, int, bool]:
@@ -355,7 +355,7 @@ class PriorityQueue(Queue[T]):
 
 
 class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQueue):
-    """A private PriorityQueue. It knows what each item is ordered by, since in the group nothing else counts."""
+    """A private PriorityQueue. It stores each item's priority, so that it orders items as the group does."""
 
     _local_kind = SmallestFirst
 

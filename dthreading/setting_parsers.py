@@ -24,7 +24,7 @@ def servers(name: str, value: str | None) -> tuple[str, ...]:
     if value is None:
         return ()
     if not value.strip():
-        # A variable that is misspelt where this one is set: this program would be alone, beside those that are not.
+        # Probably expanded from an unset variable. Falling back to the embedded group would silently share nothing.
         raise ValueError(f"{name} is set and empty: name the servers, or leave it out for the embedded local group")
     servers = tuple(part.strip() for part in value.split(","))
     for server in servers:
@@ -58,7 +58,7 @@ def nameservers(name: str, value: str | None) -> tuple[tuple[str, int], ...]:
 
 
 def _has_dnspython() -> bool:
-    """No amount of waiting would bring it, so that is said at once."""
+    """Checked up front, since retrying cannot cure a missing package."""
     import importlib.util  # noqa: PLC0415 - a millisecond that only a DNS name is worth
 
     return importlib.util.find_spec("dns") is not None

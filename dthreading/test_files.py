@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether a script is a file of tests, by its text. In doubt it is none: a program that is taken for one would share no
-lock with the others of its project.
+"""Decides from its source whether a script is a file of tests. In doubt it is not: a program that is mistaken for one
+would share no lock with the rest of its project.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ _SIMPLE: Final = (ast.Expr, ast.Assign, ast.Raise, ast.Return)
 
 
 def runs_tests(text: bytes, *, is_called_so: bool) -> bool:
-    """It calls a runner whenever it is started; or it has the name of a file of tests, and tests or a runner in it."""
+    """Whether it always calls a test runner; or is named like a file of tests, and contains tests or a runner."""
     try:
-        with warnings.catch_warnings(action="ignore"):  # the interpreter has said them
+        with warnings.catch_warnings(action="ignore"):  # the interpreter has shown them already
             module = ast.parse(text)
     except (SyntaxError, ValueError, RecursionError):
         return False

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which run of tests this process belongs to: one in it, or in a process above it.
+"""Finds the test run that this process belongs to: one in this process, or in an ancestor.
 
-A run is known by what can be seen of its process from outside, so that all which it starts come to the same result:
+A run is recognized by what is visible of its process from outside, so that all its descendants agree:
 
-- pytest by what it sets in its environment, which was not there when it was started itself. So it needs no plugin,
-  which every run of tests in the same environment would have to load.
+- pytest by the variables that it has set since its own start. So no plugin is needed, which every test run in the same
+  environment would have to load.
 - unittest and Django by their command lines.
-- A file of tests that is run by hand by its text.
+- A file of tests that is run by hand, by its source.
 
-Any other runner is known by the calls of unittest that are under way, and tells its children.
+Any other runner is recognized by unittest's frames on a stack, and sets a variable for its children.
 """
 
 # ruff: noqa: PTH113, PTH118, PTH119 - pathlib takes longer than all that is imported here
@@ -40,13 +40,15 @@ COMMANDS: Final = {
 """Two words that follow each other in the command line of a run."""
 
 HOME: Final = ("HOME", "XDG_STATE_HOME")
-"""What says where the embedded group is. A test that gives its programs a home of their own needs no other sign."""
+"""The variables that locate the embedded group. Programs with another home have their own group, and are not in the
+run.
+"""
 
 TEXT_BYTES_MAX: Final = 1024 * 1024
-"""So much of a script is read: a program that is larger is an archive."""
+"""How much of a script is read: a larger one is an archive."""
 
 _known: Final[list[str]] = []
-"""What was found, once it is settled: also in a forked child."""
+"""The cached result, once it is final. A forked child inherits it."""
 
 
 def current() -> str:
@@ -64,15 +66,17 @@ def current() -> str:
 
 
 def notice() -> None:
-    """A module makes its first object. Where unittest has imported it, children are told from now on: a test may start
-    a program before it uses a lock itself.
+    """Called when a module makes its first object. Under unittest, marks the run for children now: a test may start a
+    program before it uses a lock itself.
     """
     if not _known and _is_in_unittest():
         current()
 
 
 def _runner() -> Process | None:
-    """The nearest that says so. Files of tests start each other as helpers, so of those it is the first."""
+    """The nearest ancestor that is a test runner. Files of tests start each other as helpers, so of those the outermost
+    counts.
+    """
     now = {sign: value for sign in SIGNS if (value := os.environ.get(sign))}
     process, by_hand = find(os.getpid()), None
     while process is not None:
@@ -90,7 +94,7 @@ def _runner() -> Process | None:
 
 
 def _started(words: list[str]) -> list[str]:
-    """A command line from what Python runs on: a file, `-m` and a module, or `-c` and a text. Of others: nothing."""
+    """Python's command line from the file, `-m` or `-c` on. Empty for other programs."""
     if not words or not os.path.basename(words[0]).startswith("python"):
         return []
     rest = iter(words[1:])

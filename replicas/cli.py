@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server`: from the command line to a running replica, and from its end to an exit code.
 
-Nothing happens at import. `main` refuses, with one sentence and code 2, whatever a later traceback would say worse.
+Nothing happens at import. `main` reports a bad start in one sentence and exit code 2, not in a traceback.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["ExitCode", "main", "version"]
 
 INTERRUPTED: Final = 130
-"""What shells make of an interrupt. A server that is asked to stop, and does, has none."""
+"""The shell's exit code for SIGINT. A server that is asked to stop, and does, exits with 0."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -31,7 +31,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if not __debug__:
         return _refuse("python -O and PYTHONOPTIMIZE remove the checks that keep the group safe; start it without them")
     _take_standard_descriptors()
-    # Both packages say which they are; to ask pip of which distribution takes a twentieth of a start.
+    # Compare the packages' own versions first: reading the distribution's metadata takes a twentieth of a start.
     foreign = foreign_package() if getattr(replicas, "__version__", None) != dthreading.__version__ else None
     if foreign:
         return _refuse(foreign)
@@ -63,7 +63,7 @@ def _serve(chosen: Options) -> int:
     except CannotGoOn as error:
         if chosen.embedded or error.code in {ExitCode.REFUSED, ExitCode.TAKEN}:
             raise
-        log.error("%s", error)  # with its time, and for a collector: it has befallen a replica, and nobody typed it
+        log.error("%s", error)  # as a log line with a time: a running replica failed, not a command
         return error.code
 
 
@@ -83,8 +83,8 @@ def _install(verb: str, *words: str) -> int:
 
 
 def _take_standard_descriptors() -> None:
-    """Give those of 0, 1 and 2 that were closed to nothing. Else the next files that are opened, the log's among them,
-    would have the numbers that the interpreter and the C library write their last complaint to.
+    """Opens /dev/null on any of the descriptors 0, 1 and 2 that is closed. Otherwise the next files, such as the log,
+    would get those numbers, and error messages of the interpreter or the C library would be written into them.
     """
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
@@ -126,7 +126,9 @@ def _offline(chosen: Options) -> int:
 
 
 def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, told: bool = False) -> int:
-    """Says why. `told`: to whoever started us as well, since standard error is a file that the disk may not take."""
+    """Prints the reason. `told`: also to standard output, for our starter, since standard error may be
+    on a full disk.
+    """
     from replicas.daemon.log_output import say  # noqa: PLC0415
 
     if told:

@@ -25,7 +25,7 @@ def grant(
     snapshots: SnapshotKeeper,
     deaths: ProcessWatch,
 ) -> None:
-    """Does it. `digest` is that of the replica's machine."""
+    """Performs them. `digest` is that of the replica's machine."""
     for connection, reason in output.hang_up:
         clients.hang_up(connection, reason)
     for fault in output.faults:

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions of people at the door: what this replica cannot take to its group, and what its shell answers by itself."""
+"""Operators' queries before they reach the replica: those that are refused, and those that the daemon
+answers itself.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +20,13 @@ if TYPE_CHECKING:
 __all__ = ["flaw_of_address", "passed", "refusal"]
 
 ADDRESS_AT: Final = {"members.add": 0, "members.join": 0, "members.replace": 1}
-"""Which argument of these questions is an address. It comes into the log, where nobody can refuse it any more."""
+"""Which argument of these questions is an address. It is checked here, since it cannot be refused once it is in the
+log.
+"""
 
 
 def refusal(query: Query, address: Address, *, in_group: bool) -> dict[str, Any] | None:
-    """What is answered instead; None: the question can be asked."""
+    """The answer that refuses the query; None if it can be asked."""
     if in_group:
         flaw = flaw_of_address(query)
         return {"done": False, "refused": True, "say": flaw} if flaw else None
@@ -32,7 +36,7 @@ def refusal(query: Query, address: Address, *, in_group: bool) -> dict[str, Any]
 
 
 def passed(clients: Clients, backups: Backups, core: Replica | None, connection: int, query: Query) -> Query | None:
-    """The question as the replica is to hear it; None: it is on its way to somebody else."""
+    """The query to pass to the replica; None if the daemon has taken it over."""
     if query.question in {"release", "end"} or (query.question == "delete" and len(query.arguments) > 2):
         return clients.signed(connection, query)
     if query.question.startswith(PREFIX) and core is not None:

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process that looks after the group's names (`replicas/naming`), as its replica sees it.
+"""Supervises the process that keeps the group's DNS names (`replicas/naming`).
 
-The sockets are bound here. The process is started, told of the members as the log has them, and started again when it
-dies.
+This binds the sockets, starts the process, sends it the members as the log has them, and restarts it when it dies.
 """
 
 from __future__ import annotations
@@ -31,26 +30,26 @@ if TYPE_CHECKING:
 __all__ = ["DnsProcess"]
 
 LOOK_S: Final = 1.0
-"""How long it may take until a change of the members is in DNS; others remember the former answer for longer."""
+"""How often the members are checked for changes. Resolvers cache the old answer for longer anyway."""
 
 AGAIN_FIRST_S: Final = 1.0
-"""Before the process is started again; doubled each time."""
+"""The first pause before a restart; doubled each time."""
 
 AGAIN_MAX_S: Final = 60.0
-"""The longest pause; and a process that lived for longer is no reason for one."""
+"""The longest pause. A process that has lived for longer resets the pause."""
 
 MAIN: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); from replicas.naming.dns_main import main;"
     " main(sys.argv[1:])"
 )
-"""It finds everything where this process did."""
+"""The child's program, which takes over our `sys.path`."""
 
 
 class DnsProcess:
-    """See above.
+    """The supervisor of that process.
 
     Args:
-        chosen: what the operator wants; None: nothing, and then nothing is done.
+        chosen: the operator's options; None: no DNS, and this does nothing.
         daemon: the replica.
 
     Raises:
@@ -72,7 +71,7 @@ class DnsProcess:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Look after them from now on."""
+        """Starts the process, if a domain is configured."""
         if self._sockets:
             host, port, *_ = self._sockets[0].getsockname()
             log.info("answers questions of DNS for %s at %s", self._chosen.domain, Address(host, port))
@@ -80,7 +79,7 @@ class DnsProcess:
             self._look()
 
     def close(self) -> None:
-        """Look after them no more."""
+        """Ends the process, and closes the sockets."""
         if self._timer is not None:
             self._timer.cancel()
         self._end()
@@ -93,14 +92,14 @@ class DnsProcess:
         view = self._view()
         if self._process is not None and view is not None and view != self._told:
             assert self._process.stdin is not None
-            # A line of a view is shorter than what a pipe takes as a whole or not at all.
+            # A view's line is shorter than PIPE_BUF, so it is written whole or not at all.
             with contextlib.suppress(OSError):
                 os.write(self._process.stdin.fileno(), view.line())
                 self._told = view
         self._timer = self._loop.call_later(LOOK_S, self._look)
 
     def _view(self) -> View | None:
-        """The members as this replica has read them in the log; None while it is none itself."""
+        """The members as this replica's log has them; None while it is not a member itself."""
         core = self._daemon.core
         if core is None or core.paxos.role is Role.LEARNER:
             return None
@@ -164,10 +163,10 @@ class DnsProcess:
 
 
 def _bound(listen: Address) -> tuple[socket.socket, socket.socket]:
-    """For UDP and for TCP, at the same port."""
+    """Binds a UDP and a TCP socket to the same port."""
     tcp = bind("--domain", listen)
     try:
-        tcp.listen()  # only this finds out that another one does
+        tcp.listen()  # only `listen` detects another listener
         return bind("--domain", Address(listen.host, tcp.getsockname()[1]), socket.SOCK_DGRAM), tcp
     except BaseException:
         tcp.close()

@@ -17,9 +17,9 @@ class ExitCode(IntEnum):
     REFUSED = 2
     """Bad options, or a data directory, address or secret that cannot be used. Restarting changes nothing."""
     DISK_FAILED = 3
-    """Writing or syncing the log failed. What was acknowledged is on the disks of a quorum; look at this disk first."""
+    """Writing or syncing the log failed. What was acknowledged is on the disks of a quorum; check this disk first."""
     TAKEN = 4
-    """Another process holds the data directory (for the embedded group: it is up already, which is well)."""
+    """Another process holds the data directory. For the embedded group this is normal: it is running already."""
     DATA_GONE = 5
     """The directory is empty, but the group knows this replica: its data is gone and it must not vote again."""
     REMOVED = 6

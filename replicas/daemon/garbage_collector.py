@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Garbage that refers to itself, found without a long turn of the loop.
+"""Collects reference cycles incrementally, without blocking the loop.
 
-Python's collector now and then looks through all there is, in one go: with 100,000 rows of state for 100 ms. So here it
-sees each object grow old once, and then no more (`gc.freeze`). What breaks off later and refers to itself, as a branch
-does whose nodes know their parents, is found here: in slices, once it may be as much as what is alive.
+A full collection by Python scans all objects at once: 100 ms with 100,000 rows of state. So every object that survives
+one is frozen (`gc.freeze`) and never scanned again. Frozen objects that later become cyclic garbage, such as a subtree
+with parent links, are found here, in slices, once there may be as many of them as of live objects.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 __all__ = ["GarbageCollector", "search"]
 
 THRESHOLDS: Final = (700, 10, 5)
-"""Python's own but for the last: so it never looks at more than some 40,000 objects, for 10 ms."""
+"""Python's defaults but for the last, so that a collection scans at most some 40,000 objects, in 10 ms."""
 
 SLACK: Final = 50_000
-"""So many more objects than twice those that were alive, and a search is worth it."""
+"""A search begins when the frozen objects exceed twice the live ones of the last search by this many."""
 
 PIECE: Final = 5_000
 """References that are followed in one slice, for a millisecond or two."""
@@ -35,7 +35,7 @@ PAUSE_S: Final = 0.01
 
 
 class GarbageCollector:
-    """See above. `look` is to be called now and then; it costs nothing unless objects have grown old since."""
+    """Decides when to search. `look` is called periodically; it costs nothing unless objects were frozen since."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -53,7 +53,7 @@ class GarbageCollector:
         self._alive = gc.get_freeze_count()
 
     def stop(self) -> None:
-        """It is Python's affair again."""
+        """Stops freezing objects and searching."""
         with contextlib.suppress(ValueError):
             gc.callbacks.remove(self._collected)
         if self._timer is not None:
@@ -84,12 +84,12 @@ class GarbageCollector:
 
 
 def search() -> Iterator[None]:
-    """Finds what nothing leads to any more, and takes it apart. Whatever else runs may go on after each `yield`."""
+    """Finds unreachable objects, and breaks their cycles. Other code may run at each `yield`."""
     found = _all()
     yield
     yield from _reachable(found, _OURS)
-    # Things have changed meanwhile, so some that are alive may be among these. Garbage stays garbage: that is made sure
-    # of in one go, for those that lie side by side, and then for those that belong to others further away.
+    # Other code has run meanwhile, so some candidates may be alive. Each part is checked again without yielding: first
+    # small parts, then ever larger ones, for cycles that span several.
     size, is_last = PIECE, False
     while found and not is_last:
         is_last = size >= len(found)
@@ -106,8 +106,8 @@ def search() -> Iterator[None]:
 
 
 def _surely_garbage(things: list[Any]) -> list[Any]:
-    """Leaves in `things` what nobody can reach, and returns the others. Twice, since another thread may have moved
-    something even so.
+    """Leaves the unreachable objects in `things`, and returns the others. Checks twice, since another thread may move a
+    reference meanwhile.
     """
     everything = things[:]
     for _ in range(2):
@@ -128,8 +128,8 @@ def _all() -> list[Any]:
 
 
 def _reachable(things: list[Any], ours: int) -> Iterator[None]:
-    """Takes out of `things` all that something else leads to: what has more references than the others account for (and
-    we do: `ours`), and whatever it refers to.
+    """Removes from `things` all that is reachable from outside: objects with more references than `things` and we
+    (`ours`) account for, and all that they refer to.
     """
     unseen: set[int] = set()
     for at in range(0, len(things), PIECE):
@@ -140,7 +140,7 @@ def _reachable(things: list[Any], ours: int) -> Iterator[None]:
     for part in _references(things):
         counted.update(filter(unseen.__contains__, map(id, part)))
         yield
-    del part  # each of our own references would be taken for one of somebody else's
+    del part  # our own references would count as outside ones
     pending: list[Any] = []
     for at in range(0, len(things), PIECE):
         piece = things[at : at + PIECE]
@@ -168,7 +168,7 @@ def _reachable(things: list[Any], ours: int) -> Iterator[None]:
 
 
 def _references(things: list[Any]) -> Iterator[list[Any]]:
-    """What they refer to. One of them may refer to a great many."""
+    """The referents of `things`, in slices, since one object may have very many."""
     for at in range(0, len(things), PIECE):
         found = gc.get_referents(*things[at : at + PIECE])
         for start in range(0, len(found), PIECE):
@@ -176,7 +176,7 @@ def _references(things: list[Any]) -> Iterator[list[Any]]:
 
 
 def _own_references() -> int:
-    """How many references to a thing are those of `_reachable`, while it looks how many there are."""
+    """How many references to an object `_reachable` itself holds while it counts them."""
     things: list[Any] = [[]]
     piece = things[:]
     return next(map(getrefcount, piece))
@@ -186,7 +186,7 @@ _OURS: Final = _own_references()
 
 
 def _take_apart(thing: Any) -> None:
-    """So that it refers to nothing, and is gone once nothing refers to it."""
+    """Clears the object's references, so that reference counting frees its cycle."""
     if isinstance(thing, list | dict | deque):
         thing.clear()
         return

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Looks once a second at how this replica and its group fare: finds out what its worries are made of, has the log tell
-them (`worry_log.py`), keeps the last hour's events, tells a supervisor that this replica's loop turns, and has old
-garbage looked for.
+"""Checks this replica and its group once a second: gathers the facts behind its worries, logs them (`worry_log.py`),
+keeps the last hour's events, feeds systemd's watchdog, and triggers the garbage collector.
 """
 
 from __future__ import annotations
@@ -29,18 +28,17 @@ __all__ = ["HealthCheck"]
 LOOK_S: Final = 1.0
 
 QUIET_ELECTIONS: Final = 5
-"""Without a leader each member asks the others for their votes several times within so many election timeouts, and each
-answers."""
+"""Without a leader a live member is heard several times within this many election timeouts, since all ask for votes."""
 
 RECENT_S: Final = 3600.0
-"""For so long it is told what has happened, or was forced: who hears of its effects looks within the hour."""
+"""How long events and uses of force are reported: whoever notices their effects looks within the hour."""
 
 EVENTS_MAX: Final = 50
-"""Kept of each kind, so that a thousand lost sessions do not hide the election before them."""
+"""Events kept of each kind, so that a thousand lost sessions do not hide the election before them."""
 
 
 class HealthCheck:
-    """See above."""
+    """The periodic check."""
 
     def __init__(self, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
         self._daemon = daemon
@@ -50,13 +48,13 @@ class HealthCheck:
         self._timer: asyncio.TimerHandle | None = None
         self._leader: int | None = None
         self._whole: Machine | None = None
-        """The state, while no object of it is known to be broken: to look takes a walk through all of them."""
+        """The state, if none of its objects is known to be broken. Saves a scan of all objects each second."""
         self._forced = 0, float("-inf")
         """How often operators have used force, and when that was last seen to grow."""
         self._events: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
 
     def start(self) -> None:
-        """Look from now on."""
+        """Start checking."""
         self._collector.start()
         self._plan()
 
@@ -64,7 +62,7 @@ class HealthCheck:
         self._timer = self._loop.call_later(LOOK_S, self._look)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop checking."""
         self._collector.stop()
         if self._timer is not None:
             self._timer.cancel()
@@ -98,17 +96,19 @@ class HealthCheck:
         self._events[kind].append({"at": time.time(), "kind": kind, "text": text, "namespace": namespace})
 
     def timeline(self) -> list[dict[str, Any]]:
-        """What it has seen within the last hour, the latest first."""
+        """The events of the last hour, the latest first."""
         since_s = time.time() - RECENT_S
         recent = (event for events in self._events.values() for event in events if event["at"] > since_s)
         return sorted(recent, key=lambda event: event["at"], reverse=True)
 
     def worries(self) -> list[Worry]:
-        """Those that it has now."""
+        """The present worries."""
         return list(worries_of(self.facts(), time.time()))
 
     def facts(self) -> dict[str, Any]:
-        """What they are made of. A silence counts once the log has told it: every start has one of a moment."""
+        """The facts behind the worries. A silent member counts only once it is logged, since every start has a short
+        silence.
+        """
         facts = self._facts()
         told = [member for member in facts["silent"] if self._outages.has_told(Kind.MEMBER_SILENT, member)]
         return {**facts, "silent": told}
@@ -141,8 +141,8 @@ class HealthCheck:
         if core is None or core.paxos.role is Role.LEARNER or not core.paxos.has_peers:
             return {}
         paxos = core.paxos
-        # A process that was stopped keeps its connections. But all answer their leader, and while there is none, all
-        # speak to all.
+        # A stopped process keeps its connections, so a link proves nothing. But live members answer their leader and,
+        # while there is none, talk to all.
         heard = {paxos.replica, *peers.linked} - peers.refusing - set(paxos.silent())
         if paxos.leader is None:
             heard -= peers.quiet(QUIET_ELECTIONS * self._daemon.options.election_ms)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From options to a daemon that serves, and from a signal to the end of the process: the order of both.
+"""Starts the daemon from its options, and shuts it down on a signal, each in the right order.
 
 Up: the directory is locked and read, the port bound, the secret read, the group formed or found, and one line says so.
 Down: nothing new is accepted, leadership is handed over, what was accepted reaches the disk, and the lock goes last.
@@ -47,10 +47,10 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 LAST_WORDS_S: Final = 0.05
-"""How long closed connections may take to carry off what was written, before the loop ends."""
+"""How long closed connections may take to flush, before the loop ends."""
 
 ALIVE_S: Final = 10.0
-"""How often a newcomer that waits tells its supervisor so, which would take it for one that hangs."""
+"""How often a waiting newcomer extends systemd's start timeout."""
 
 DESERTED_LOOK_S: Final = 0.25
 """How often an embedded group looks whether anybody still needs it; fewer than five wake-ups a second."""
@@ -96,9 +96,9 @@ def run(options: Options) -> ExitCode:
 
 @contextlib.contextmanager
 def _listening(options: Options) -> Iterator[socket.socket]:
-    """The socket. At the end its name goes, if it was made here and still is its name, and only then the socket itself:
-    nobody takes it for a stale one meanwhile and has his own removed. Before the directory's lock goes, too: whoever
-    locks it next binds a socket of his own.
+    """The listening socket. At the end its path is removed, if we made it and it is still ours, before the socket is
+    closed: otherwise another replica could replace it as stale, and we would remove the new one. This also comes before
+    the directory is unlocked, since the next owner binds its own socket.
     """
     with listener.listen(options) as socket_:
         place = listener.place(options.listen.path)
@@ -153,7 +153,7 @@ class _Service:
         self._daemon = daemon
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._signalled)
-        # Whoever started us may take his own signals by `sigwait`, and then blocks them in all that he starts.
+        # Our parent may use `sigwait`, and then we inherit these signals blocked.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGTERM, signal.SIGINT))
         monitoring = await self._monitored(daemon)
         naming = DnsProcess(options.names, daemon, loop)
@@ -195,8 +195,8 @@ class _Service:
             task.cancel()
 
     async def _until_deserted(self, daemon: Daemon) -> None:
-        """An embedded group stays while anybody needs it, and a little longer; not once nobody new can find it: they
-        would start another one, and some would hold what others hold.
+        """Returns once nobody has needed the embedded group for a while, or when its socket is removed: new programs
+        would then start a second group, and both would grant the same locks.
         """
         idle_s, path = 0.0, self._options.listen.path
         place = listener.place(path)
@@ -209,7 +209,7 @@ class _Service:
             idle_s = idle_s + DESERTED_LOOK_S if daemon.deserted else 0.0
 
     def _say_alive(self) -> None:
-        """A group may take its time to let a newcomer in: it may wait for an operator, or for its other members."""
+        """Extends systemd's start timeout while a newcomer waits, perhaps for an operator or for other members."""
         if self._daemon is not None and (awaited := self._daemon.awaited):
             until = f"EXTEND_TIMEOUT_USEC={int(6 * ALIVE_S * 1_000_000)}"
             notify_supervisor(os.environ, f"{until}\nSTATUS={awaited}")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a replica speaks to its operator: log lines (plain or JSON) on standard error, and to systemd by sd_notify.
+"""A replica's output: log lines (plain or JSON) on standard error, and sd_notify messages to systemd.
 
 The only place that formats a log record. Strangers can make a replica log, so lines about them pass `LogLimiter`: bad
 bytes arriving a thousand times a second must not fill a disk.
@@ -39,19 +39,19 @@ LIMITED_PERIOD_S: Final = 10.0
 """After this the next line says how many were left out."""
 
 REPEATED_PERIOD_S: Final = 600.0
-"""One and the same line has one burst in this time: a member with another secret comes again every second."""
+"""An identical line gets one burst in this time: a member with the wrong secret reconnects every second."""
 
 
 PATIENCE_S: Final = 0.05
-"""How long a line waits for a reader that is slow, a quarter of a heartbeat's pace; the lines behind it do not wait."""
+"""How long a line waits for a slow reader, a quarter of the heartbeat interval. The lines after it do not wait."""
 
 
 SUPERVISOR_S: Final = 0.5
-"""How long a supervisor may be busy before it hears nothing."""
+"""How long sending to a busy supervisor may block."""
 
 
 WAITING_MAX: Final = 100
-"""Lines that wait for a reader who does not read. Those that come then are left out, and counted."""
+"""The most lines that are queued for a stalled reader. Further ones are dropped, and counted."""
 
 LAST_S: Final = 1.0
 """How long the end of the process waits for its last lines, where there is room for them."""
@@ -123,11 +123,11 @@ class _Json(logging.Formatter):
 
 
 class _Writer:
-    """Writes to a descriptor, and waits for nobody: a supervisor that hangs, a pager or a terminal that was stopped
-    leaves a pipe full, and a replica that waited for its reader would be heard by no other replica.
+    """Writes to a descriptor without blocking the caller. A hung supervisor, a pager or a stopped terminal leaves a
+    pipe full, and a replica that blocked on it would fall silent to its peers.
 
-    A thread does it. Asking the system for room first is not enough: a terminal says that it has some, takes a part of
-    a line, and blocks; and others may write to the same place.
+    A thread does the writing. Polling for room is not enough: a terminal reports room, takes part of a line, and
+    blocks; and other processes may write to the same place.
     """
 
     def __init__(self, descriptor: int, encoding: str) -> None:
@@ -136,7 +136,7 @@ class _Writer:
         self._texts: SimpleQueue[bytes] = SimpleQueue()
         self._changed = threading.Condition()
         self._waiting = 0
-        """Texts that are not written yet: those in the row, and the one that the thread is at."""
+        """Texts that are not written yet: those in the queue, and the one being written."""
         self._clogged = False
         self._error: OSError | None = None
         # The signals that end us are for the main thread, which may block them in the end.
@@ -148,7 +148,7 @@ class _Writer:
         atexit.register(self._finish)
 
     def write(self, text: str) -> bool:
-        """Whether it was taken: not while `WAITING_MAX` others wait for their reader.
+        """Queues the text. False: `WAITING_MAX` others are waiting, and it was dropped.
 
         Raises:
             OSError: there is nobody, or no room, to write it to.
@@ -192,7 +192,7 @@ class _Writer:
 
 
 class _Handler(logging.Handler):
-    """Puts what `_Writer` could not write out of the way, and says how much it was."""
+    """Drops the lines that `_Writer` cannot take, and reports later how many they were."""
 
     def __init__(self, writer: _Writer) -> None:
         super().__init__()
@@ -212,7 +212,7 @@ class _Handler(logging.Handler):
 
 
 _the_writer: Final = functools.cache(_Writer)
-"""One for each descriptor: what is written by two would come in any order."""
+"""One writer for each descriptor, so that lines keep their order."""
 
 
 def _writer_to(stream: TextIO | None) -> _Writer | None:
@@ -224,7 +224,7 @@ def _writer_to(stream: TextIO | None) -> _Writer | None:
 
 
 def say(text: str, stream: TextIO | None) -> None:
-    """One line for whoever started us, who may have gone away since or never read it; that is no reason to stop."""
+    """Writes one line for our starter. Errors are ignored: it may have gone, or never read it."""
     writer = _writer_to(stream)
     with contextlib.suppress(OSError):
         if writer is not None:

@@ -16,8 +16,8 @@ _MFD_CLOEXEC: Final = 1
 
 
 def memory_file() -> int:
-    """Its descriptor, on Linux. Interpreters that were built for any Linux (conda, uv) lack `os.memfd_create`."""
-    import ctypes  # noqa: PLC0415 - takes long, and a group on one machine may need none
+    """Makes one, on Linux. Portable builds of Python (conda, uv) lack `os.memfd_create`."""
+    import ctypes  # noqa: PLC0415 - slow to import, and a group on one machine may not need it
 
     descriptor = int(ctypes.CDLL(None, use_errno=True).memfd_create(b"dthreading", _MFD_CLOEXEC))
     if descriptor < 0:
@@ -27,7 +27,7 @@ def memory_file() -> int:
 
 @contextlib.contextmanager
 def as_file(text: bytes) -> Iterator[str]:
-    """A path at which only we can read it; that of a temporary file where files in memory have none."""
+    """A path at which only this user can read `text`: a file in memory or, failing that, a temporary one."""
     import tempfile  # noqa: PLC0415 - as above
 
     in_memory = sys.platform == "linux" and Path("/proc/self/fd").is_dir()

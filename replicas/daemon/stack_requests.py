@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An operator asks where threads of a program stand: the question goes to that program, and its answer back to him."""
+"""Forwards an operator's request for the stacks of a program's threads to that program, and the answer back."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 __all__ = ["StackRequests"]
 
 ANSWER_S: Final = 1.0
-"""How long a program may take. One that is stopped, or hangs in C code, says nothing, and that is an answer, too."""
+"""How long a program may take to answer. One that is stopped or hangs in C code stays silent, which is reported too."""
 
 THREADS_MAX: Final = 100
-"""So many threads are asked about at one time: one holder, and as many who wait as are listed."""
+"""The most threads in one request: one holder, and as many waiters as are listed."""
 
 
 class _Request(NamedTuple):
     operator: int
     number: int
-    """Of his question."""
+    """The number of the operator's query."""
     program: int
     timer: asyncio.TimerHandle
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica's log tells of its worries, and of who leads: each once when it begins, and once when it is over.
+"""Logs each of a replica's worries once when it begins, and once when it is over.
 
 So an outage of a day is a few lines, and a moment's delay is none.
 """
@@ -15,10 +15,10 @@ from dthreading.wire.worries import Kind, Worry
 __all__ = ["WorryLog"]
 
 MOMENT_MS: Final = 3000
-"""What is over sooner is not told: several elections' worth, and a restart on an idle machine."""
+"""A passing worry is logged only if it lasts this long: several elections, or a restart on an idle machine."""
 
 PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABASE_AWAY)
-"""Those that are given that moment, since every start has them."""
+"""The kinds that get that grace, since every start has them."""
 
 
 @dataclass(slots=True)
@@ -31,23 +31,23 @@ class _LoggedWorry:
         kind = self.worry.kind
         if kind in PASSING and now_ms - self.since_ms < MOMENT_MS:
             return False
-        # Who is kept out for another reason than before needs something else done.
+        # A new reason for being kept out of the group needs another remedy, so it is logged too.
         return self.worry.text not in self.told if kind is Kind.NO_GROUP else not self.told
 
 
 class WorryLog:
-    """See above. It is to be looked at once a second."""
+    """The worries that last. `look` is called once a second."""
 
     def __init__(self) -> None:
         self._lasting: dict[tuple[Kind, tuple[int, str]], _LoggedWorry] = {}
 
     def has_told(self, kind: Kind, about: tuple[int, str]) -> bool:
-        """Whether that is so, and has been for more than a moment."""
+        """Whether that worry lasts and has been logged."""
         lasting = self._lasting.get((kind, about))
         return lasting is not None and bool(lasting.told)
 
     def look(self, now_ms: int, worries: list[Worry], members: Collection[int]) -> tuple[list[str], list[str]]:
-        """What there is to tell now: what has begun, and what is over. `members`: their ids."""
+        """The lines to log now: of worries that have begun, and of those that are over. `members`: the members' ids."""
         begun: list[str] = []
         former, self._lasting = self._lasting, {}
         for worry in worries:
@@ -57,7 +57,7 @@ class WorryLog:
             if lasting.is_due(now_ms):
                 lasting.told.add(worry.text)
                 begun.append(worry.text)
-        untrue = {worry.over for worry in worries}  # where one has only given way to a worse one
+        untrue = {worry.over for worry in worries}  # a worry that has only turned into a worse one is not over
         ended = [lasting for lasting in former.values() if lasting.told and lasting.worry.over not in untrue]
         return begun, [_over(lasting, now_ms, members) for lasting in ended]
 

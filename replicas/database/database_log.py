@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The order of the log, decided by a database: stands where `Paxos` does. Sans-IO.
+"""Consensus by a database: orders the log in the place of `Paxos`. Sans-IO.
 
-One row says whose term it is, and nothing is written but in that term. A replica follows: once a heartbeat it reads
-what is new, and whether the leader lives. If he does not, it takes the next term, reads the log to its end, which is
-final from then on, and leads. After a lost connection it knows nothing, and begins by reading.
+One row says whose term it is, and every write is conditional on that term. A follower reads once a heartbeat what is
+new, and whether the leader lives. If not, it takes the next term, reads the log to its end, which is final from then
+on, and leads. After a lost connection a replica assumes nothing, and begins by reading.
 
-A standby that is promoted may lack the end of the log. Whoever led last knows all that was answered, and gives it back
-as a snapshot. Anybody else waits for him, and then makes a new beginning in which no session goes on.
+A promoted standby may lack the end of the log. The last leader knows all that was answered, and writes it back as a
+snapshot. Any other replica waits for that leader, and failing that makes a new beginning in which all sessions end.
 """
 
 from __future__ import annotations
@@ -42,19 +42,19 @@ from replicas.paxos.values import decode_configuration, encode_ballot, encode_co
 __all__ = ["DatabaseLog"]
 
 BATCH_BYTES: Final = 1024 * 1024
-"""A batch takes no more entries once it has so much: whoever waits for it waits for all of it."""
+"""A batch is closed at this size: each of its commands waits for all of it."""
 
 BATCH_ENTRIES: Final = 4096
-"""Nor more than so many, which are applied in one turn."""
+"""The most entries in a batch, which is applied in one turn."""
 
 AWAITED_ELECTIONS: Final = 10
-"""For so many election timeouts the last leader is awaited where the log may have lost its end."""
+"""How many election timeouts the last leader is awaited if the log may have lost its end."""
 
 _COMMAND: Final = int(EntryKind.COMMAND)
 
 
 class DatabaseLog:
-    """One replica's part. The shell does as with `Paxos`; and after each turn it sees to `question` and `chore`.
+    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `question` and `chore`.
 
     Args:
         replica: an id that the database has given.
@@ -93,13 +93,13 @@ class DatabaseLog:
         self.calm_until_ms = 0
 
         self.question: Question | None = None
-        """To be taken from here and asked; `heard` has its answer."""
+        """The next question, which the daemon takes and asks; it passes the answer to `heard`."""
         self.chore: Chore | None = None
-        """Likewise, until `finished`."""
+        """The next chore, which the daemon takes and does; then it calls `finished`."""
         self.wants_cut = False
-        """Likewise: the replica is to write a snapshot."""
+        """Whether the daemon is to make the replica write a snapshot."""
         self.verdict = ""
-        """Why this replica has to be started anew. It asks nothing any more."""
+        """Why this replica has to be restarted. Once set, it asks nothing more."""
         self.is_damaged = False
         """With the verdict: the log cannot be read behind `chosen`, and the next start would find the same."""
 
@@ -110,13 +110,13 @@ class DatabaseLog:
         self._planned: Question | None = None
         self._read_due = True
         self._at_chore = False
-        self._cut = self._saved = slot  # the newest snapshot here, and there
+        self._cut = self._saved = slot  # slots of the newest snapshot here, and in the database
         self._ending = ""  # the verdict, while the database is told
-        self._was_cut = False  # so it may know things of another database than this one
+        self._was_cut = False  # a connection was lost, so the database may be another one
 
-        self._term = 0  # while it is this replica's
+        self._term = 0  # the term, while it is this replica's
         self._led = False  # nobody has led since this replica did, as far as it has seen
-        self._unanswered: Batch | None = None  # the last one that it has sent, unless that is known to be chosen
+        self._unanswered: Batch | None = None  # the last batch sent, until it is known to be chosen
         self._next: list[tuple[int, bytes]] = []
         self._next_bytes = 0
         self._flying: list[tuple[int, bytes]] = []
@@ -125,9 +125,9 @@ class DatabaseLog:
         self._flying_tokens: list[object] = []
         self._successor: int | None = None
 
-        self._sign: tuple[int, ...] = ()  # of the leader's life, as it was seen last; none since a lost connection
-        self._silent_ms = self._back_ms = 0  # when he counts as silent; when all have had time to connect again
-        self._missed = 0  # so many reads have not found his connection
+        self._sign: tuple[int, ...] = ()  # the leader's last sign of life; () after a lost connection
+        self._silent_ms = self._back_ms = 0  # when the leader counts as silent; when all have had time to reconnect
+        self._missed = 0  # consecutive reads that did not find the leader's connection
         self._doubted_ms: int | None = None
 
     # --- what it is, to read
@@ -217,13 +217,13 @@ class DatabaseLog:
         raise AssertionError(source, message)
 
     def inform(self, replica: int) -> None:
-        """Nobody passes commands on."""
+        """Does nothing: commands are not forwarded here."""
 
     def synced(self, batch: int) -> None:
-        """Nothing is written here."""
+        """Does nothing: there is no local disk."""
 
     def reigned(self, ballot: Ballot) -> None:
-        """`promised` is at or above it."""
+        """Does nothing: `promised` is at or above that ballot already."""
 
     # --- time, and what goes out
 
@@ -257,7 +257,7 @@ class DatabaseLog:
         self._asked_ms = self._now_ms
 
     def _write(self) -> Question | None:
-        """A leader's next question. Whatever it is, it confirms those who have asked before it leaves."""
+        """A leader's next write. Any write confirms the tokens that were given before it is sent."""
         if self._next:
             self._flying, self._next, self._next_bytes = self._next, [], 0
             self._flying_tokens, self._tokens = self._tokens, []
@@ -347,7 +347,7 @@ class DatabaseLog:
         is_ours = (found.term, found.leader, found.synchronous) == (self._term, self.replica, found.waits)
         if self._term and (not is_ours or (self.leads and found.last != self.chosen)):
             self._stand_back()
-        # A backup names a leader of its time. Had anybody taken a term since it was restored, its home would be here.
+        # A restored backup names a leader of its time. Any term taken since would have recorded this location.
         is_past = found.term < self.promised.round and found.recorded != found.here
         if found.leader != self.replica and not is_past:
             self._led, self._unanswered = False, None
@@ -365,8 +365,8 @@ class DatabaseLog:
     # --- following
 
     def _follow(self, found: Found) -> None:
-        """Entries are handed out only while another leads, and so no client is here to be answered: what a database
-        shows may not have reached its standby.
+        """Acts on a read as a follower. Entries are applied only while another replica leads, when no client is here to
+        be answered: what the database shows may not have reached its standby.
         """
         now_ms, doubt = self._now_ms, self._doubt(found)
         if doubt < Doubt.LOSS:
@@ -388,7 +388,7 @@ class DatabaseLog:
             # After the last leader, those go first who know more than the database.
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
         elif doubt >= Doubt.LOSS and self._led and found.recorded != found.here:
-            # A later leader's whole term may be lost. He sees that, and goes first: nobody else knows of it.
+            # A later leader's whole term may be lost. Only that leader can see this, so it goes first.
             stands = found.term < self.promised.round or now_ms >= self._back_ms
         else:
             # A leader's connection that is cut is there again by the next read.
@@ -400,7 +400,7 @@ class DatabaseLog:
         """Whether another replica leads, and gives signs of life."""
         now_ms, sign = self._now_ms, (found.term, found.beat, found.last)
         if sign != self._sign or found.busy:
-            # His answers take as long as ours.
+            # The leader's queries take as long as ours.
             patience_ms = int(self._timing.election_ms * (1 + self._luck())) + 2 * (now_ms - self._asked_ms)
             if not self._sign:
                 self._back_ms = now_ms + patience_ms
@@ -418,7 +418,7 @@ class DatabaseLog:
         return max(found.doubt, Doubt.MOVED if has_moved else Doubt.NONE)
 
     def _catch_up(self, found: Found) -> bool:
-        """Takes what is new. Whether that is all there is."""
+        """Takes the new entries. Returns whether the end of the log is reached."""
         for batch in found.batches:
             if batch.first > self.chosen + 1:
                 break
@@ -436,7 +436,7 @@ class DatabaseLog:
         return False
 
     def _choose(self, batch: Batch) -> bool:
-        """Hands out what was read, unless it follows other entries than those here."""
+        """Hands out a batch that was read, if its hash chain continues ours. Returns whether it did."""
         try:
             entries = _entries(batch.first, self.ballot, msgpack.unpackb(batch.entries))
             is_sound = (self.chosen + len(entries), _chain(self.chain, entries)) == (batch.last, batch.chain)
@@ -455,7 +455,7 @@ class DatabaseLog:
                 self.configuration = decode_configuration(entry.value)
 
     def _accuse(self, found: Found) -> None:
-        """The log has gone on otherwise than this replica knows it, and its leader cannot know what was lost."""
+        """Records a doubt and ends: the database's log differs from ours, and its leader cannot know what was lost."""
         self.is_damaged = bool(self._term) and not self._was_cut and found.snapshot <= self.chosen
         self._stand_back()
         self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
@@ -464,7 +464,7 @@ class DatabaseLog:
     # --- from the term to the lead
 
     def _begin(self, found: Found) -> None:
-        """The term is ours, and its commit has taken all before it to the standby."""
+        """Prepares to lead. The term is ours, and its commit has carried all earlier ones to the standby."""
         doubt = self._doubt(found)
         if self._at_chore or (found.last >= self.chosen and not self._catch_up(found)):
             return

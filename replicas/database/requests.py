@@ -14,15 +14,15 @@ from replicas.paxos.types import Member
 
 
 class Doubt(IntEnum):
-    """What may have befallen the log since its last leader began. It stays in the database until a leader has seen to
-    it, so it outlives whoever has noticed it.
+    """What may have happened to the log since its last leader began. It stays in the database until a leader has dealt
+    with it, so it outlives the replica that noticed it.
     """
 
     NONE = 0
     MOVED = 1
-    """A standby has taken over for which every commit had waited: fences leap, in case that it was a backup."""
+    """A synchronous standby has taken over. Fences jump ahead, in case it was really a backup."""
     LOSS = 2
-    """The end of the log may be gone. Whoever led last gives it back; anybody else ends all sessions."""
+    """The end of the log may be gone. The last leader writes it back; any other replica ends all sessions."""
     COPIED = 3
     """It is another database altogether, and the first one may live on: the group takes a descendant's id, too."""
 
@@ -32,7 +32,7 @@ class Location(NamedTuple):
 
     system: str
     timeline: str
-    """Another one after each failover."""
+    """Changes with each failover."""
 
 
 class Batch(NamedTuple):
@@ -55,8 +55,8 @@ class Read(NamedTuple):
 
 
 class Take(NamedTuple):
-    """If the term is still `former`: it is `term` now, and that replica's (0: nobody's). Notes the doubt, and the home
-    at which it was raised.
+    """If the term is still `former`, makes it `term`, with that leader (0: none). Records the doubt, and the database's
+    location.
     """
 
     former: int
@@ -66,17 +66,17 @@ class Take(NamedTuple):
 
 
 class Append(NamedTuple):
-    """Only in this term, and only behind the slot before it."""
+    """Appends the batch, if the term is still this one and the log ends just before it."""
 
     term: int
     batch: Batch
     begins: bool
-    """It is a leader's first one, which lays all doubt to rest."""
+    """Whether it is a leader's first batch, which clears the doubt."""
 
 
 class Confirm(NamedTuple):
-    """Is it still this term? As durable as an append: a primary that was replaced, and does not know, would say yes
-    for ever to what it need not write.
+    """Checks that it is still this term. As durable as an append: a primary that was replaced, and does not know it,
+    would confirm a mere read for ever.
     """
 
     term: int
@@ -89,7 +89,7 @@ Question: TypeAlias = Read | Take | Append | Confirm
 
 
 class Found(NamedTuple):
-    """To `Read`, as of one moment."""
+    """The answer to `Read`: a consistent view."""
 
     group: str
     term: int
@@ -97,10 +97,10 @@ class Found(NamedTuple):
     beat: int
     """Grows with each `Read` of the leader's."""
     busy: bool
-    """Whether the database is at work on a question of the leader's: then it is not he who is slow."""
+    """Whether the database is running a statement of the leader: then it is not the leader that is slow."""
     doubt: Doubt
     recorded: Location
-    """As the last `Take` has noted it; `here` is what it is now."""
+    """The database's location as the last `Take` recorded it; `here` is the present one."""
     here: Location
     synchronous: bool
     """Whether commits waited for a standby then; `waits` is whether they do now."""
@@ -112,11 +112,11 @@ class Found(NamedTuple):
     """The end of the log, or of the snapshot if that reaches further; with its chain."""
     chain: int
     batches: tuple[Batch, ...]
-    """The first few of those that end behind the slot."""
+    """The first few batches after the slot that was asked for."""
 
 
 class Written(NamedTuple):
-    """To the others: the transaction has ended well."""
+    """The answer to the other questions: the transaction has committed."""
 
     done: bool
     """False: its condition did not hold, and nothing is changed."""
@@ -139,7 +139,9 @@ class Save(NamedTuple):
 
     term: int
     doubt: Doubt
-    """From `LOSS` on: not that snapshot, but a new beginning made of it, as `--restore` makes one. No doubt is left."""
+    """From `LOSS` on, a new beginning is saved instead, made of that snapshot as by `--restore`. That
+    clears the doubt.
+    """
 
 
 class Load(NamedTuple):

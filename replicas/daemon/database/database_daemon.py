@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon of a replica whose log a database keeps: what `DatabaseLog` asks goes there, and the answers come back."""
+"""The daemon of a replica whose log is in a database: carries `DatabaseLog`'s questions there, and the answers back."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
 __all__ = ["enter"]
 
 PATIENCE_ELECTIONS: Final = 5
-"""A question that has no answer after so many election timeouts is given up, with its connection."""
+"""A question that has no answer after this many election timeouts is given up, with its connection."""
 
 LOOK_S: Final = 0.25
-"""How often that is looked at."""
+"""How often that timeout is checked."""
 
 
 def enter(
     options: Options, storage: Storage | MemoryStorage, credentials: Credentials
 ) -> tuple[Admission, Callable[..., Daemon]]:
-    """Who this replica is, and what makes its daemon. See `saved_states.enter`."""
+    """Registers this replica in the database. Returns its admission, and the factory of its daemon."""
     assert isinstance(storage, MemoryStorage)
     tables = Tables(options.database)
     replica = saved_states.enter(tables, storage, str(options.address), _secret_names(credentials))
@@ -54,7 +54,9 @@ def _secret_names(credentials: Credentials) -> list[str]:
 
 
 class DatabaseDaemon(Daemon):
-    """See above. The arguments behind `tables` are `Daemon`'s, whose storage holds the snapshot that it starts from."""
+    """A daemon over a `DatabaseLog`. The arguments after `tables` are `Daemon`'s; its storage holds the initial
+    snapshot.
+    """
 
     def __init__(self, tables: Tables, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -81,7 +83,7 @@ class DatabaseDaemon(Daemon):
         self._trouble = ""
         self._found: Found | None = None
         self._given_back = self._renewed = 0
-        self._noted: tuple[int, str] | None = None  # in which term the database was told of which secret
+        self._noted: tuple[int, str] | None = None  # the term and secret last recorded in the database
 
     def consensus(self, admission: Admission) -> DatabaseLog:
         del admission
@@ -159,7 +161,7 @@ class DatabaseDaemon(Daemon):
             self._found = answer
             for member, version in answer.servers:
                 core.upgrading.knows(member.id, version)
-        if self._trouble and (order.ready or order.follows):  # it may read, and hang in each commit
+        if self._trouble and (order.ready or order.follows):  # reads alone prove nothing: commits may still hang
             self._trouble = ""
         self._ask()
         core.consensus_heard()
@@ -171,7 +173,7 @@ class DatabaseDaemon(Daemon):
             self._loop.call_later(LOOK_S, self._look)
 
     def _note_secret(self) -> None:
-        """When its file has changed, and in each term: a failover may have lost the note."""
+        """Records the secret's name in the database when it changes, and in each term: a failover may have lost it."""
         noted = self._order.ballot.round, "".join(_secret_names(self.clients.credentials)[:1])
         if not self._order.ready or noted == self._noted:
             return
@@ -199,7 +201,7 @@ class DatabaseDaemon(Daemon):
     # --- snapshots
 
     def _do(self, chore: Chore) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
-        """On the snapshots' thread."""
+        """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
             if isinstance(chore, Save):
                 return saved_states.save(self._tables, self._memory, self.replica, chore), None

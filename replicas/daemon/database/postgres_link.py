@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one connection that carries the log's questions. It is served in the daemon's loop, by libpq's own calls: no
-thread stands between a command and its commit.
+"""The one connection that carries the log's questions. The daemon's loop drives it through libpq's non-blocking calls,
+so no thread stands between a command and its commit.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _GOOD: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
 
 class Link:
-    """See above. It connects when it is asked something.
+    """The connection to the database. It connects when it is asked something.
 
     Args:
         replica: who asks.
@@ -74,10 +74,10 @@ class Link:
         self._result: PGresult | None = None
         self._flaw = ""  # why the question, or the next one, is lost
         self.asked_s = 0.0
-        """When the last question has left."""
+        """When the last question was sent."""
 
     def ask(self, question: Question) -> None:
-        """Not before the last one is answered."""
+        """Sends a question. The previous one must have been answered."""
         assert self._question is None
         self._question = question
         if self._connection is not None:
@@ -88,9 +88,9 @@ class Link:
             threading.Thread(target=self._dial, name="dthreading-database", daemon=True).start()
 
     def look(self, patience_s: float) -> None:
-        """From time to time: a question that has had no answer for so long is given up."""
+        """Gives up a question that has had no answer for `patience_s`. Called periodically."""
         if self._connection is not None and self._question is not None:
-            self._ready(select.EPOLLIN)  # it may be this process that stood still
+            self._ready(select.EPOLLIN)  # read first: it may be this process that stalled
         if (
             self._connection is not None
             and self._question is not None
@@ -100,7 +100,7 @@ class Link:
             self._break(f"it has not answered within {patience_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
-        """Nothing is answered any more."""
+        """Closes the connection; a pending question gets no answer."""
         self._question = None
         self._break("")
         if self._given_up is not None:
@@ -109,7 +109,7 @@ class Link:
     # --- connecting
 
     def _dial(self) -> None:
-        """On a thread of its own."""
+        """Connects. Runs on a thread of its own."""
         former, self._given_up = self._given_up, None
         if former is not None:
             # A backend that waits for a standby does not see that we are gone: each try would leave one behind.
@@ -126,14 +126,14 @@ class Link:
     def _connected(self, connection: Connection, location: Location) -> None:
         self._connection, self._location = connection, location
         connection.add_notice_handler(self._warned)
-        # libpq closes its own when the connection breaks, before we can say so to epoll.
+        # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
         self._descriptor = os.dup(connection.fileno())
         self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._ready)
         if self._question is not None:
             self._send(connection)
 
     def _warned(self, warning: psycopg.errors.Diagnostic) -> None:
-        """Such as that a commit "might not have been replicated to the standby"."""
+        """Any warning fails the question, such as that a commit "might not have been replicated to the standby"."""
         self._flaw = warning.message_primary or "it gave a warning"
 
     def _break(self, why: str) -> None:
@@ -193,7 +193,9 @@ class Link:
         self._heard(answer)
 
     def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
-        """The result, once its transaction has ended well. It comes before the commit, which may yet fail or warn."""
+        """The result, once its transaction has ended well. libpq delivers it before the commit, which may still fail or
+        warn.
+        """
         if events & select.EPOLLOUT and not libpq.flush():
             self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN)
         libpq.consume_input()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whole states on their way into the database and out of it: a group's first one, snapshots, and new beginnings."""
+"""Saves and loads whole states in the database: a group's first one, snapshots, and restarts after a loss."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ AGAIN_S: Final = 0.5
 """Between two tries of a server that starts while the database is away."""
 
 _HOPELESS: Final = re.compile(r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]")
-"""What libpq says of a connection that waiting will not bring about. It has no codes for that."""
+"""libpq's messages for connection errors that waiting will not cure. It has no codes for them."""
 
 T = TypeVar("T")
 
 
 def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: list[str]) -> int:
-    """Puts the group's snapshot into `storage`, after making a group if there is none. The id of this replica.
+    """Loads the group's snapshot into `storage`, after making a group if there is none. Returns this replica's id.
 
     Raises:
-        CannotGoOn: the database is of no use as it is. One that is away is waited for.
+        CannotGoOn: the database is unusable. One that is only unreachable is waited for.
 
     """
     if not _patiently(tables.make):
@@ -66,7 +66,7 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
 
 
 def restore(url: str, machine: Machine, former: str, fence: int) -> str:
-    """Makes a group of this state, as `make_group` does. The name of the database."""
+    """Makes a group of this state, as `make_group` does. Returns the name of the database."""
     tables = Tables(url)
     with _refusing():
         header = begin_anew(machine, descendant(former, secrets.token_hex(8)), (), fence)
@@ -102,7 +102,7 @@ def save(tables: Tables, storage: MemoryStorage, replica: int, chore: Save) -> S
 
 
 def leap(settings: bytes, last: int) -> bytes:
-    """The same, with fences far above that one."""
+    """These settings with a fence floor far above `last`."""
     return replace(Limits.from_settings(settings), fence_floor=fence_floor(last, int(time.time()))).to_settings()
 
 

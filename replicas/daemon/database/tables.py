@@ -24,13 +24,13 @@ from replicas.storage import SnapshotHeader
 __all__ = ["SCHEMA", "Connection", "Tables", "reason"]
 
 FORMAT: Final = 1
-"""Of the tables. A server that does not know theirs leaves them alone."""
+"""The version of the schema. A server leaves tables of an unknown version alone."""
 
 OLDEST_POSTGRESQL: Final = 14
-"""The first that ends idle sessions, and looks whether a client that waits for a lock is still there."""
+"""The first version with `idle_session_timeout` and `client_connection_check_interval`."""
 
 PART_BYTES: Final = 4 * 1024 * 1024
-"""Of a snapshot in one row: a value ends at 1 GB, and is held in memory several times over on its way."""
+"""The most of a snapshot in one row: a value is limited to 1 GB, and is copied several times on its way."""
 
 SILENCE_S: Final = 10
 """A blocking statement is given up when no byte has moved for so long. TCP does not notice a database that freezes."""
@@ -63,7 +63,7 @@ CREATE SEQUENCE dthreading_beat;
 ALTER TABLE dthreading_log ALTER entries SET STORAGE EXTERNAL;
 ALTER TABLE dthreading_snapshot ALTER contents SET STORAGE EXTERNAL;
 """
-"""Made once. To alter a table at each start would wait for somebody's pg_dump, and all appends behind it."""
+"""Created once. Altering a table at each start would wait for a running pg_dump, and block all appends meanwhile."""
 
 DEFAULTS: Final = {
     "connect_timeout": "2",
@@ -71,14 +71,14 @@ DEFAULTS: Final = {
     "keepalives_interval": "2",
     "tcp_user_timeout": "15000",
 }
-"""So that no thread waits long for a host that is gone; the operator may know better."""
+"""Keep threads from waiting long for a dead host. The operator's own values win."""
 
 SETTINGS: Final = {
     # Only the log is waited for, and its commits take all before them to the standby. See `Tables.connect_log`.
     "synchronous_commit": "local",
     # A writer that has waited for another one looks at the row again, and does not fail.
     "default_transaction_isolation": "read committed",
-    # We look at the clock ourselves.
+    # We enforce timeouts ourselves.
     "statement_timeout": "0",
     # But a backend that waits for a lock would not see that we have given up: each try would leave one behind.
     "lock_timeout": f"{SILENCE_S // 2}s",
@@ -90,10 +90,12 @@ SETTINGS: Final = {
     # See `Link`.
     "client_min_messages": "warning",
 }
-"""Whatever the role's or the database's own are."""
+"""Set on each connection, overriding those of the role and the database."""
 
 _TORN: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
-"""A password with / or @ as they are: libpq takes its parts for host, port or database, and names them in errors."""
+"""Matches a password with an unescaped / or @. libpq takes its parts for host, port or database, and shows them in
+errors.
+"""
 
 _CONNECTED: Final = """
     SELECT FROM pg_stat_get_activity(s.backend)
@@ -107,12 +109,13 @@ _BEHIND: Final = "(slot = $2::bigint - 1 OR EXISTS (SELECT FROM dthreading_log W
 _INSERT: Final = "INSERT INTO dthreading_log SELECT $3::bigint, $2::bigint, $4::bigint, $5::bytea"
 
 BUSY_S: Final = 3
-"""For so long a leader's question that the database is at work on is a sign of his life. No longer: a backend that
-waits for a standby outlives its client."""
+"""For this long a running statement of the leader counts as a sign of life. No longer, since a backend that waits for a
+standby outlives its client.
+"""
 
 READ_BATCHES: Final = 512
 READ_BYTES: Final = 1024 * 1024
-"""One read ends with the batch that reaches either: all of it is applied in one turn."""
+"""A read ends with the batch that reaches either limit, since all of it is applied in one turn."""
 
 STATEMENTS: Final = {
     "append": f"{_INSERT} {_IN_TERM} AND {_BEHIND} FOR SHARE",
@@ -149,7 +152,7 @@ STATEMENTS: Final = {
 
 
 class Connection(psycopg.Connection[tuple[Any, ...]]):
-    """One on which nothing blocks for ever: see `SILENCE_S`."""
+    """A connection on which nothing blocks for ever: see `SILENCE_S`."""
 
     fell_silent: Callable[[], None]
 
@@ -180,7 +183,7 @@ def reason(error: Exception) -> str:
 
 
 def _location_of(connection: Connection) -> Location:
-    """Which database answers there. Where a service does not tell, each start of it counts as a failover."""
+    """Identifies the database. Where a managed service hides that, each restart counts as a failover."""
     # Tables that were made of a dump, or copied with their database, have other numbers.
     table = "'dthreading_group'::regclass::oid"
     (place,) = _row(connection, f"SELECT oid || '/' || {table} FROM pg_database WHERE datname = current_database()")
@@ -193,18 +196,18 @@ def _location_of(connection: Connection) -> Location:
 
 
 def _row(connection: Connection, statement: str, *values: object) -> tuple[Any, ...]:
-    """The first one, or ()."""
+    """The first row of the result, or ()."""
     return connection.execute(statement, values or None).fetchone() or ()
 
 
 class Tables:
-    """Those of one group, for one process. Each method connects anew, and may raise `psycopg.Error`.
+    """The tables of one group. Each method connects anew, and may raise `psycopg.Error`.
 
     Args:
-        url: whatever libpq reads.
+        url: a libpq connection string.
 
     Raises:
-        CannotGoOn: it is nothing of that kind.
+        CannotGoOn: it is not a valid one.
 
     """
 
@@ -221,12 +224,14 @@ class Tables:
         fixed = {"target_session_attrs": "read-write", "application_name": self._process, "client_encoding": "utf8"}
         self._parameters: dict[str, Any] = {**DEFAULTS, **given, **fixed}
         self.name = ""
-        """Of the database that has answered last, for people."""
+        """The name of the database that answered last, for messages."""
         self.is_exposed = False
-        """Whether it is on another machine, which has not had to prove that it is the one that was meant."""
+        """Whether the database is remote and its certificate is not verified."""
 
     def _rotate_hosts(self) -> None:
-        """The first is tried last from now on: one that lets us in and then says nothing would be taken each time."""
+        """Moves the first host to the end: one that accepts and then stays silent would otherwise be
+        chosen each time.
+        """
         lists = {
             key: self._parameters[key].split(",") for key in self._parameters.keys() & {"host", "hostaddr", "port"}
         }
@@ -254,7 +259,7 @@ class Tables:
     # --- the beginning
 
     def make(self) -> bool:
-        """Makes them if they are not there. Whether they hold a group."""
+        """Creates the tables if they are missing. Returns whether they hold a group."""
         with self._connect() as connection:
             missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
             if connection.execute(missing).rowcount:
@@ -268,7 +273,7 @@ class Tables:
             return bool(found)
 
     def found(self, header: SnapshotHeader, contents: bytes) -> bool:
-        """A group begins with this snapshot. False: there is one already."""
+        """Founds a group with this snapshot. False: there is one already."""
         with self._connect() as connection:
             name = _write_parts(connection, header, contents)
             group = header.configuration.cluster, header.promised.round, name, header.slot, header.chain
@@ -287,15 +292,16 @@ class Tables:
             return "".join(_row(connection, "SELECT secret FROM dthreading_group"))
 
     def note_secret(self, term: int, name: str) -> None:
-        """The leader's secret is the group's."""
+        """Records the leader's secret as the group's."""
         with self._connect() as connection:
             statement = "UPDATE dthreading_group SET secret = %s WHERE term = %s AND secret <> %s"
             connection.execute(statement, (name, term, name))
 
     def enter(self, address: str) -> int:
-        """An id above all others. Those who have gone are forgotten; one that comes back says so anew.
+        """Registers this server under an id above all others. Disconnected servers are removed; they register again on
+        return.
 
-        Ids keep up with the group's age in seconds, so they are above those, too, that a backup does not know of.
+        Ids are at least the group's age in seconds, so they also exceed those that a restored backup has forgotten.
         """
         statement = """
             INSERT INTO dthreading_server SELECT greatest(max(id), (
@@ -337,7 +343,7 @@ class Tables:
         return b"".join(parts[:1]), b"".join(parts[1:])
 
     def save(self, term: int, replica: int, header: SnapshotHeader, contents: bytes, *, renews: bool) -> bool:
-        """It is the group's snapshot from now on. False: that replica's term is over, or there is a newer one.
+        """Makes this the group's snapshot. False: that replica's term is over, or there is a newer snapshot.
 
         No transaction stays open between two statements: a new leader would wait for a process that stands still.
         """
@@ -355,13 +361,13 @@ class Tables:
                 WHERE name <> snapshot AND (name = %s OR term = %s AND leader = %s)"""
             connection.execute(statement, (name, term, replica))
             if is_saved:
-                # The log since the one before stays: followers are a moment behind, and need no snapshot for that.
+                # Keep the log since the previous snapshot, so that followers that are slightly behind need no snapshot.
                 connection.execute("DELETE FROM dthreading_log WHERE last <= %s", before)
             return is_saved
 
 
 def _write_parts(connection: Connection, header: SnapshotHeader, contents: bytes) -> str:
-    """Under a new name, which means nothing until the group's row has it."""
+    """Writes a snapshot under a new name, which has no effect until the group's row refers to it."""
     name, view = secrets.token_hex(8), memoryview(contents)
     parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
     for number, part in enumerate(parts):

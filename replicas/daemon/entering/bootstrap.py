@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The I/O of forming a group: carries `Formation`'s words to the links, its state to the disk, and time to it."""
+"""The I/O of forming a group: sends `Formation`'s messages, stores its state, and gives it the time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["Bootstrap"]
 
 
 class BootstrapHost(Protocol):
-    """Who is told."""
+    """Receives the outcome."""
 
     def formed(self, configuration: Configuration) -> None: ...
     def refused(self, sentence: str) -> None: ...
@@ -47,7 +47,7 @@ class Bootstrap:
         self._stopped = False
 
     def start(self) -> None:
-        """Say what we are, and again from time to time until the group is formed."""
+        """Announce our status, and repeat it until the group is formed."""
         self._tick()
 
     def stop(self) -> None:
@@ -57,13 +57,13 @@ class Bootstrap:
             self._timer.cancel()
 
     def said(self, source: int, status: FormationStatus) -> None:
-        """Another replica says what it is."""
+        """Takes another replica's status."""
         if not self._stopped:
             self.formation.step(source, status)
             self._go_on()
 
     def link_up(self) -> None:
-        """A link is there: what was said so far did not pass it."""
+        """A link has come up: repeat our status, which could not pass it before."""
         if not self._stopped and self.formation.wake_ms is not None:
             self.formation.tick(self.formation.wake_ms)
             self._go_on()

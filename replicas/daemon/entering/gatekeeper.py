@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a replica comes into its group, and whom it lets in: the daemon's part between strangers and the running core.
+"""How a replica enters its group, and which peers it accepts: the base class of the daemon in server.py.
 
-It begins in one of three ways: it forms a group with others, it asks to be let into one that runs, or its directory
-knows already what it is. The layer below server.py.
+A replica starts in one of three ways: it forms a group with others, it asks to join a running one, or its directory
+already says what it is.
 """
 
 from __future__ import annotations
@@ -37,29 +37,31 @@ if TYPE_CHECKING:
 __all__ = ["Gatekeeper", "ReplicaHost"]
 
 LOOKS_S: Final = 4.0
-"""Who has not looked for a replica here for so long does so no more: a link is dialed every second or two."""
+"""A peer that has not dialed us for this long has stopped looking for a member here: links are redialed every second or
+two.
+"""
 
 
 class ReplicaHost(Protocol):
     """What a replica needs of the process around it."""
 
     def core(self, admission: Admission) -> Replica:
-        """Made once the group is formed, or once this replica is admitted."""
+        """Makes the replica's core, once the group is formed or this replica is admitted."""
 
     def ready(self) -> None:
         """Clients may come: told once, at the start, or when a newcomer has become a member."""
 
     def ended(self, code: ExitCode, sentence: str) -> None:
-        """It cannot go on."""
+        """The replica cannot go on."""
 
 
 class Gatekeeper(ABC):
-    """See above. (PeersHost, JoiningHost and JoinRequestHost.)
+    """A replica from its start until it is in a group. Implements `PeersHost`, `BootstrapHost` and `JoinRequestHost`.
 
     Args:
         options: the operator's choices, with the address that is really listened on.
         storage: open and formatted.
-        beginning: its part in forming the group, or what it was told when it came later; None: it has to ask.
+        beginning: its part in forming the group, or its stored admission; None: it has to ask to join.
         host: the process.
 
     """
@@ -90,7 +92,7 @@ class Gatekeeper(ABC):
         self.joining: Bootstrap | None = None
         self.join_request: JoinRequest | None = None
         self._sought: tuple[Introduction, float] | None = None
-        """Who has last looked here for a member of a group that this replica is not in, and when."""
+        """The last peer of another group that looked for one of its members at this address, and when."""
 
     @abstractmethod
     def _wake(self) -> None:
@@ -98,11 +100,11 @@ class Gatekeeper(ABC):
 
     @abstractmethod
     def stop_dead(self) -> None:
-        """Nothing leaves from here on."""
+        """Sends nothing from now on."""
 
     @abstractmethod
     def disk_failed(self, error: StorageFailed) -> None:
-        """The process ends."""
+        """Ends the process after a disk error."""
 
     @abstractmethod
     def peer_said(self, source: int, message: PeerMessage) -> None:
@@ -132,7 +134,7 @@ class Gatekeeper(ABC):
             self.join_request.start()
 
     def consensus(self, admission: Admission) -> Consensus:
-        """What orders the log of this replica, as its storage has left it."""
+        """Makes this replica's consensus, from what its storage has recovered."""
         paxos = Paxos(
             replica=admission.replica,
             configuration=admission.genesis,
@@ -141,14 +143,14 @@ class Gatekeeper(ABC):
             luck=self.luck,
             now_ms=int(self._loop.time() * 1000),
         )
-        if paxos.configuration.ids == (paxos.replica,):  # alone, it may have been moved
+        if paxos.configuration.ids == (paxos.replica,):  # a group of one may have changed its address
             (member,) = paxos.configuration.members
             moved = member._replace(address=str(self.options.address))
             paxos.configuration = paxos.configuration._replace(members=(moved,))
         return paxos
 
     def about_database(self) -> dict[str, Any]:
-        """For its status, where a database keeps the log."""
+        """Extra fields of the status, if a database keeps the log."""
         return {}
 
     def _say_ready(self) -> None:
@@ -198,7 +200,7 @@ class Gatekeeper(ABC):
 
     def admitted(self, admission: Admission) -> None:
         if self.core is not None:
-            # It was here before; what is new to it is where the others are now.
+            # It is admitted already; only the others' addresses may be new.
             for replica, address in admission.seeds:
                 if replica != self.replica:
                     self.core.known_peers.met(replica, address, self.core.machine)
@@ -236,8 +238,8 @@ class Gatekeeper(ABC):
         return Introduction(cluster, self.replica, self.storage.identity.incarnation, to, str(self.options.address))
 
     def looked_for(self, introduction: Introduction) -> None:
-        """Another replica introduces itself. If it is in a group and this one is not in that, then a member had this
-        address, under whatever id, and its data is not here.
+        """Takes a peer's introduction. If the peer is in a group and this replica is not in that one, then a member
+        once had this address, and its data is not here.
         """
         theirs, ours = introduction.cluster, self.core.paxos.configuration.cluster if self.core is not None else ""
         if not theirs or theirs == ours or self._failed:
@@ -250,7 +252,7 @@ class Gatekeeper(ABC):
 
     @property
     def sought(self) -> tuple[str, int] | None:
-        """The group that looks for a member here in vain, and its id."""
+        """The group that looks for a member here in vain, and that member's id."""
         if self._sought is None or self._loop.time() > self._sought[1] + LOOKS_S:
             return None
         return self._sought[0].cluster, self._sought[0].to
@@ -292,14 +294,14 @@ class Gatekeeper(ABC):
             self._end(ExitCode.REMOVED, sentence)
 
     def given_up(self, sentence: str) -> None:
-        """At a member's address there is a group that was made of this one. If this one has a leader all the same, it
-        lives, and somebody has made a mistake; but a replica that is alone with its memories ends.
+        """A member's address answers for a group that was recovered from ours. If ours still has a leader, it is alive
+        and the recovery was a mistake; otherwise this replica ends.
         """
         if self.core is not None and self.core.paxos.leader is None:
             self.removed(sentence)
 
     def diverged(self, sentence: str) -> None:
-        """The majority has another state than this replica, so nothing that it says can be believed."""
+        """Marks the directory and ends: this replica's state differs from the majority's, so it cannot be trusted."""
         log.error("%s", sentence)
         self.clients.move_on("this replica is stopping")
         self.stop_dead()

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica that was told whom to join asks for its place in the group: each address in turn, until one lets it in.
+"""A replica started with `--join` asks to be admitted: at each address in turn, until one lets it in.
 
-It asks as an operator would (`members.join`), and again and again, since each question says all that is wanted. What
-only an operator can mend is waited for, as a worry; what nothing can mend ends the process.
+It asks as an operator would (`members.join`), and repeats the request, which is idempotent. A problem that an operator
+can fix is reported as a worry and waited out; one that nobody can fix ends the process.
 
-One that has its place asks as well, for where the others are now. It needs no answer: whoever is at those addresses by
-now, it goes on.
+A replica that is already admitted asks as well, to learn the others' present addresses. It goes on whether or not it
+gets an answer.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 __all__ = ["JoinRequest"]
 
 AGAIN_S: Final = 0.1
-"""Between two questions while the group is about it."""
+"""The pause between two requests while the group is working on the admission."""
 
 PAUSE_S: Final = 0.5
 """Between two rounds when nobody could be asked, or when an operator has to do something first."""
@@ -48,7 +48,7 @@ DIFFERS: Final = "it does not share this replica's secret; give both the same fi
 
 
 class JoinRequestHost(Protocol):
-    """Who is told."""
+    """Receives the outcome."""
 
     def admitted(self, admission: Admission) -> None: ...
     def unwelcome(self, code: ExitCode, sentence: str) -> None: ...
@@ -63,7 +63,7 @@ class JoinRequest:
         incarnation: of our directory.
         replica: our id, when the directory knows one already; else 0.
         cluster: the group that the directory belongs to; else "".
-        credentials: what to prove to them.
+        credentials: what we authenticate with.
 
     """
 
@@ -89,14 +89,14 @@ class JoinRequest:
         self._credentials = credentials
         self._tries = 0
         self._relayed: set[Address] = set()
-        """Something stands before these, so they are spoken to in the clear no more."""
+        """Addresses behind a relay, which are dialed with encryption from now on."""
         self._outgoing = outgoing
         self._loop = loop
         self._host = host
         self._hindrances: dict[Address, str] = {}
-        """Why the last question to each came to nothing."""
+        """Why the last request to each address failed."""
         self._strangers: set[Address] = set()
-        """Those that are of no use, however long we wait."""
+        """Addresses that will never admit us: they have another secret or group."""
         self._has_met = False
         self.disk_lost = ""
         """The id of the member that the group has at our address, though our directory is new; "": it has none."""
@@ -108,8 +108,8 @@ class JoinRequest:
         return "; ".join(dict.fromkeys(self._hindrances.values()))
 
     def looked_for_by(self, member: str) -> None:
-        """A member of a group looks for one of its own here. It is asked, too, if nobody is left of those that were
-        named: or a replica that has lost its disk could not be replaced where it stands.
+        """A member of a group looks for one of its peers at our address. If none of the given addresses answers, ask
+        that member too; otherwise a replica that has lost its disk could not be replaced in place.
         """
         with contextlib.suppress(BadOptions):
             if not self._has_met and self._hindrances.keys() >= set(self._servers):
@@ -161,7 +161,7 @@ class JoinRequest:
             await asyncio.sleep(pause_s)
 
     def _heard(self, answer: dict[str, Any], server: Address) -> bool:
-        """Whether that was the last word."""
+        """Takes an answer. Returns whether it was final."""
         if answer.get("refused"):
             self._host.unwelcome(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
             return True
@@ -218,7 +218,7 @@ class JoinRequest:
         self._has_met = True
 
     def _check_status(self, about: Any, server: Address) -> None:
-        """A replica has told what it is: one that keeps its state belongs to others that do."""
+        """Checks a replica's status: a durable replica may join only a durable group, and likewise for `--memory`."""
         about = about if isinstance(about, dict) else {}
         ids = dict(zip(about.get("servers", ()), about.get("ids") or itertools.repeat(UNKNOWN_ID), strict=False))
         self.disk_lost = "" if self._replica else str(ids.get(self._address, ""))
@@ -245,8 +245,8 @@ class JoinRequest:
 
 
 class _NotAdmitted(Exception):
-    """Nothing came of it; the text says why, for people."""
+    """The request failed; the text says why, for people."""
 
 
 class _OtherGroup(_NotAdmitted):
-    """Nor will anything: it is another group's."""
+    """The request can never succeed: the address belongs to another group."""

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a replica comes into its group, by its directory and its operator: it forms it, was admitted, or has to ask.
+"""Decides from its directory and options how a replica starts: it forms a group, was admitted before, or asks to join.
 
-Options place a replica once. From then on its directory says who it is, where, and of which group: a service is started
-with the same words for years, while the hosts that they name come and go.
+Options place a replica only once. From then on its directory says who it is, where, and in which group: a service keeps
+its command line for years, while the hosts that it names come and go.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ __all__ = ["beginning", "placed"]
 
 
 def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
-    """The options with what the directory knows better. Their `flaw` is what is passed over then.
+    """The options, corrected by what the directory knows. Their `flaw` then says what was overridden.
 
     Raises:
-        BadOptions: they have a flaw, and the directory knows nothing; or they name another address than it has, so it
-            is the wrong one, or a copy.
+        BadOptions: they have a flaw and the directory is new; or they name another address than the directory, which is
+            then the wrong one, or a copy.
 
     """
     replica, history = _past(storage)
@@ -45,7 +45,7 @@ def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
     members = dialable({member.id: member.address for member in history[-1].members if member.id != replica})
     is_meant = options.says_where or not (options.flaw or options.join)
     if not members and is_meant and not is_everywhere(options.address):
-        address = options.address  # alone, it may be moved: nobody else has to find it where it was
+        address = options.address  # a group of one may move: no peer has to find it
     else:
         address = Address.parse(known[-1])
     cluster = tuple(place for _, place in sorted({**members, replica: address}.items()))

@@ -20,7 +20,7 @@ MISSING: Final = "/metrics needs one more package here: pip install 'dthreading[
 
 
 class Monitoring(Web):
-    """See above. Health and readiness need nothing but the standard library."""
+    """Serves /metrics, /healthz and /readyz. The last two need only the standard library."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
@@ -41,7 +41,7 @@ class Monitoring(Web):
         return Page(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
 
     async def _health(self, _: Request) -> Page:
-        """Who reads this has met a loop that turns."""
+        """An answer shows that the loop is running."""
         return Page.of(HTTPStatus.OK, "ok")
 
     async def _readiness(self, _: Request) -> Page:

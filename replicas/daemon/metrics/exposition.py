@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Figures in Prometheus' words. Its own package writes them, and adds what it knows of any process."""
+"""Formats figures for Prometheus, with its client package, which adds the standard process metrics."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Exposition(Collector):
                 yield _family(metric, self._figures[metric.name])
 
     def describe(self) -> Iterable[Family]:
-        """For the registry, which would collect to find out."""
+        """Empty, so that the registry does not call `collect` on registration."""
         return ()
 
 

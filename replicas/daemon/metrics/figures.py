@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 __all__ = ["FigureReader", "Figures", "unready"]
 
 LIMITS: Final = ("sessions_max", *(share.name for share in fields(Shares)))
-"""Each is there from the start, or its first rise would be none to a monitoring system."""
+"""Reported as 0 from the start, or a monitoring system would miss their first rise."""
 
 BEHIND_MAX: Final = 1000
 """Entries that a replica may have yet to apply and be ready: a busy group makes as many in the time of a few
 heartbeats."""
 
 FRESH_S: Final = 1.0
-"""Who asks sooner hears the same again: however many ask, they cost no more than one."""
+"""Figures are cached for this long, so that many scrapers cost no more than one."""
 
 NAMED_MAX: Final = 20
 """Objects that are named, where names are asked for: each is a time series of its own in the monitoring system."""
@@ -121,7 +121,8 @@ class FigureReader:
 
     def _of_group(self, core: Replica) -> Figures:
         paxos, machine = core.paxos, core.machine
-        # A count of the group's would go back with each start, and leap while a newcomer learns.
+        # The group's counters are withheld until it has caught up: they would drop at each start, and jump during
+        # replay.
         self._has_caught_up |= not unready(core) and machine.applied >= max(core.replayed, 1)
         counts: Figures = {"elections": {(): paxos.promised.round}, "entries": {(): machine.applied}}
         refused = {**dict.fromkeys(LIMITS, 0), **core.sharing.refused}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long things take, counted where they happen: so little is done there that a busy leader does not notice."""
+"""Measures durations, cheaply enough that a busy leader does not notice."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ __all__ = ["BOUNDS_S", "Durations", "Stopwatch"]
 BOUNDS_S: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 )  # fmt: skip
-"""From a sync of a good disk to one that hangs."""
+"""The histogram's buckets, from a sync of a good disk to one that hangs."""
 
 PAUSE_S: Final = 0.1
 """From the end of one measurement to the next. Ten a second are thousands in the minutes that a rate is taken over."""
 
 
 class Durations:
-    """How many took how long."""
+    """A histogram of durations."""
 
     __slots__ = ("counts", "sum_s")
 
@@ -33,18 +33,18 @@ class Durations:
         self.sum_s = 0.0
 
     def add(self, took_s: float) -> None:
-        """One more."""
+        """Counts one duration."""
         self.counts[bisect_left(BOUNDS_S, took_s)] += 1
         self.sum_s += took_s
 
 
 class Stopwatch:
-    """Times one command of this replica's clients at a time, from its arrival until it is applied here, and lets the
-    others pass. When nothing is decided, the one that it has is among the first that wait.
+    """Times one command of this replica's clients at a time, from its arrival until it is applied here; the others are
+    not timed. If the group stalls, the timed command is among the oldest that wait.
 
     Args:
         loop: whose clock it reads.
-        runs: whether anybody wants to know.
+        runs: whether metrics are wanted at all.
 
     """
 
@@ -60,12 +60,12 @@ class Stopwatch:
         """The command that is timed now."""
 
     def came(self, core: Replica, body: bytes) -> None:
-        """It has just come. (If it was refused, or answered at once, it says nothing of the others.)"""
+        """Starts timing a command that has just come, unless it was refused or answered at once."""
         if core.is_pending(body):
             self.wants, self.body, self._since_s = False, body, self._loop.time()
 
     def look(self, core: Replica) -> None:
-        """Something was applied, perhaps the one."""
+        """Called after entries were applied; stops timing if the command was among them."""
         if self.body is not None and not core.is_pending(self.body):
             self.took.add(self.lasts_s)
             self.body = None

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """As much of HTTP as monitoring systems and the page need: one GET a connection. On the replica's own loop.
 
-Strangers may come, so a visit is short in bytes and in time, and there are few at once. Whatever goes wrong here is
-told to the visitor, and is never the end of the replica.
+Visitors are not authenticated, so requests are limited in size, time and number. An error here is reported to the
+visitor, and never ends the replica.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 __all__ = ["Page", "Parts", "Request", "Web"]
 
 HEAD_BYTES_MAX: Final = 8192
-"""Of a request, its headers included; browsers with many cookies send the most."""
+"""The largest request, headers included; browsers with many cookies send the most."""
 
 VISITS_MAX: Final = 64
-"""At one time: a few monitoring systems and probes, or ten browsers that fetch their files side by side."""
+"""Concurrent requests: a few monitoring systems and probes, or ten browsers that fetch their files in parallel."""
 
 ASK_S: Final = 5.0
 """From a connection to the end of its request."""
@@ -36,7 +36,9 @@ TAKE_S: Final = 10.0
 """For the reader to take the answer."""
 
 LAST_BYTES_MAX: Final = 65536
-"""What is read and forgotten of whatever follows a request: with unread bytes the system would take the answer back."""
+"""How much is read and discarded after a request: closing with unread bytes would reset the connection, and lose the
+answer.
+"""
 
 _REQUEST: Final = re.compile(r"([A-Z]+) (/[^\s?]*)\??(\S*) HTTP/1\.[01]\r?\n", re.ASCII)
 _HEADER: Final = re.compile(r"\n([\w-]+):([^\r\n]*)")
@@ -54,13 +56,15 @@ GUARDS: Final = (
     "X-Content-Type-Options: nosniff",
     "Cache-Control: no-store",
 )
-"""With every answer: a browser runs nothing but our files, makes no markup of text, and shows it to no other site."""
+"""Security headers of every answer: a browser runs only our files, treats no text as markup, and shows nothing to other
+sites.
+"""
 
 Parts: TypeAlias = AsyncGenerator[bytes, None]
 
 
 class Request(NamedTuple):
-    """A question."""
+    """An HTTP request."""
 
     query: dict[str, str]
     headers: dict[str, str]
@@ -68,13 +72,15 @@ class Request(NamedTuple):
 
 
 class Page(NamedTuple):
-    """An answer."""
+    """An HTTP response."""
 
     status: HTTPStatus
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
     more: Parts | None = None
-    """What follows the body, for as long as the reader stays. It is no stranger, and counts as no visit."""
+    """Streamed after the body, for as long as the reader stays. That reader is authenticated, and does not count as a
+    visit.
+    """
 
     @classmethod
     def of(cls, status: HTTPStatus, sentence: str) -> Page:
@@ -121,7 +127,7 @@ class Web:
             if more is not None:
                 await _pour(more, reader, writer)
         except (OSError, TimeoutError, asyncio.CancelledError):
-            writer.transport.abort()  # it has gone, or takes nothing; or we go
+            writer.transport.abort()  # the visitor has gone or does not read, or we are stopping
         finally:
             writer.close()
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replica of the embedded group: a daemon that knows the programs which use it, since they are on its own machine.
 
-What is unnamed begins anew with each run of a program, not one lease later.
+Unnamed objects are reset with each run of a program, not one lease later.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from replicas.daemon.server import Daemon
 __all__ = ["NEVER_MS", "EmbeddedDaemon"]
 
 NEVER_MS: Final = 1 << 60
-"""No namespace is put back for its time being up: see `NamespaceUsers`."""
+"""Namespaces are never reset by a timeout here: see `NamespaceUsers`."""
 
 LOOK_S: Final = 1.0
-"""How often to look for namespaces whose programs have gone. Whoever comes to one before that finds it as new, too."""
+"""How often to look for namespaces whose programs have gone. A namespace is also checked when a program comes to it."""
 
 SWEEP_S: Final = 60.0
 """How often the empty files of programs that have ended are removed."""
 
 
 class EmbeddedDaemon(Daemon):
-    """See above. The arguments are `Daemon`'s."""
+    """The embedded group's daemon. The arguments are `Daemon`'s."""
 
     def __init__(self, *arguments: Any, **more: Any) -> None:
         super().__init__(*arguments, **more)
@@ -38,7 +38,7 @@ class EmbeddedDaemon(Daemon):
         assert self.options.data_dir is not None
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
-        """None until the first client has its session, and the state is as the last life of this replica left it."""
+        """None until the first client has its session; by then the state of this replica's last run is recovered."""
 
     def start(self) -> None:
         super().start()
@@ -73,7 +73,9 @@ class EmbeddedDaemon(Daemon):
             super().asked(connection, query, body)
 
     def _end_the_absent(self) -> None:
-        """Programs that have ended since the last life of this replica keep nobody waiting for their leases."""
+        """Expires the sessions of programs that ended while this replica was down, so that nobody waits for their
+        leases.
+        """
         assert self.core is not None
         self._sweep_at_s = 0.0
         for session in self.core.machine.sessions.values():
@@ -82,12 +84,12 @@ class EmbeddedDaemon(Daemon):
                 self.core.expire(session.id)
 
     def _used(self, connection: int, namespace: str) -> None:
-        """A program comes to it. What others have left there is put back first."""
+        """Notes that a program uses the namespace, after resetting what ended programs have left there."""
         self._put_back(namespace)
         self._programs.uses(self.clients.process(connection), namespace)
 
     def _find(self, wanted: Attach) -> None:
-        """Programs of version 0.1.0 may have left it elsewhere."""
+        """Moves the object here, if programs of version 0.1.0 have left it in another namespace."""
         assert self.core is not None
         home = self._known_former().home(wanted)
         if home is not None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Named objects that programs of version 0.1.0 have left under the path of their script: where they are looked for now.
+"""Finds the named objects that programs of version 0.1.0 have left under the path of their script.
 
-Today a name belongs to the project of the file that says it. The first program that asks for such a name in its project
-finds what one of the project's scripts has left. Where several had the name, nobody can say which is meant: all stay.
+A name now belongs to the project of the file that uses it. The first program that asks for such a name in its project
+gets the object that one of the project's scripts has left. If several scripts had the name, all objects stay.
 """
 
 from __future__ import annotations
@@ -24,18 +24,20 @@ TYPED: Final = ("-", "-c")
 """What stands for the script in such a path where there was none."""
 
 TESTERS: Final = frozenset({"pytest", "py.test", "unittest"})
-"""What they have left were tests."""
+"""Objects under these programs belong to tests, and are not moved."""
 
 ANYBODY: Final = ""
-"""The project of a launcher, as a web server is one, that serves many: the first that asks is taken for its user."""
+"""The project of a launcher, such as a web server, that serves many projects: the first one that asks
+gets the object.
+"""
 
 
 class LegacyNames:
-    """What may still be looked for elsewhere.
+    """The objects that may still have to move.
 
     Args:
-        registry: the group's objects. What has been made since that version stays where it is: somebody may have chosen
-            the path of his script for a namespace.
+        registry: the group's objects. Those made by later versions stay where they are: a user may have chosen a
+            script's path as a namespace.
 
     """
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The programs that use the embedded group, as processes of this machine: what is unnamed lives as long as they do.
+"""Tracks the programs that use the embedded group, as processes of this machine: unnamed objects live as long as they
+do.
 
 A program is a process with all that it forks, or starts by `multiprocessing`. So one worker of a web server after
 another finds the same unnamed objects, though the server itself may have used none of them; and a script that is run
@@ -27,8 +28,8 @@ class NamespaceUsers:
     """Who uses which namespaces, and who is still there.
 
     Args:
-        grace_s: what nobody is known to have used was used before this replica was started, or by processes that it
-            cannot see: such a namespace is kept for so long.
+        grace_s: how long a namespace without known users is kept. It was used before this replica started, or by
+            processes that it cannot see.
 
     """
 
@@ -39,7 +40,7 @@ class NamespaceUsers:
         self._ending: set[str] = set()
 
     def uses(self, pid: int, namespace: str) -> None:
-        """That process does, for as long as its program lives. 0: one that the kernel cannot name."""
+        """Notes that the process's program uses the namespace. `pid` 0: a process that the kernel cannot name."""
         if str(find(pid)) not in self._users.get(namespace, ()) and (program := set(program_of(pid))):
             self._users.setdefault(namespace, set()).update(program)
 
@@ -55,12 +56,12 @@ class NamespaceUsers:
         return bool(users)
 
     def forget(self, namespace: str) -> None:
-        """It was put back."""
+        """Forgets a namespace that was reset."""
         self._users.pop(namespace, None)
         self._unknown_since.pop(namespace, None)
 
     def ends(self, pid: int) -> list[str]:
-        """That process is about to end. The namespaces that it was the last to use."""
+        """Notes that the process is about to end. Returns the namespaces of which it is the last user."""
         process = str(find(pid))
         self._ending = {process, *filter(is_alive, self._ending)}
         return [

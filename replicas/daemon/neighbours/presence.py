@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which programs of the embedded group have ended while no replica watched: each has locked a file while it ran."""
+"""Finds the programs of the embedded group that ended while no replica ran: each locks a file for as
+long as it runs.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ class Presence:
             self._folder.mkdir(exist_ok=True)
 
     def has_ended(self, nonce: bytes) -> bool:
-        """Whether the program of that session has. One that is seen to run has only closed its descriptors."""
+        """Whether that session's program has ended. One that still runs may merely have closed its descriptors."""
         process = find(process_in(nonce, pid_space()))
         runs = process is not None and program_in(nonce_of(process)) == program_in(nonce)
         return not runs and _is_unlocked(self._folder / presence_of(nonce))

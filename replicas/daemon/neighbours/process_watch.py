@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sees processes of this machine end, in the moment in which they do.
+"""Detects the end of a process of this machine at once.
 
-For each one the kernel gives a descriptor that becomes readable then: that of the process which had the number when it
-was opened. If the number was given out again before, the one that is meant is dead already; so whenever a descriptor is
-readable, it is. Where there is none to be had nobody is told, and the session's lease decides.
+A pidfd becomes readable when its process ends. If the pid was reused before the pidfd was opened, the process that we
+mean is dead already, so a readable pidfd is always right. Without pidfds the session's lease decides.
 
-A process that executes another program does not end, but its connection does; then it is looked at.
+A process that calls `exec` does not end, but its connection does; then its stack address is checked.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ PIDFD_OPEN: Final = 434
 """The number of the system call, on all architectures alike."""
 
 EXECUTED_S: Final = 0.05
-"""How long after the end of its connection a process is looked at: its next program is loaded by then, as a rule."""
+"""How long after the end of its connection a process is checked: as a rule its next program is loaded by then."""
 
 
 class ProcessWatch:
@@ -47,7 +46,7 @@ class ProcessWatch:
         self._watched: dict[int, int] = {}
         """By session, the descriptor of its process."""
         self._programs: dict[int, tuple[int, int]] = {}
-        """And its number and stack."""
+        """By session, the pid and stack address of its process."""
 
     def watch(self, processes: Mapping[int, int]) -> None:
         """By session, the process to be watched from now on; 0: not any more."""
@@ -89,7 +88,7 @@ class ProcessWatch:
             self._loop.sockets.watch(descriptor, select.EPOLLIN, lambda _: self._ready(session))
 
     def _ready(self, session: int) -> None:
-        # What the loop has heard may be of another file that had the same number a moment ago.
+        # The event may be for another file that had the same descriptor a moment ago.
         looking = select.poll()
         looking.register(self._watched[session], select.POLLIN)
         if looking.poll(0):
@@ -105,16 +104,16 @@ class ProcessWatch:
 
 
 def _descriptor_of(process: int) -> int:
-    """One that is readable as soon as that process has ended.
+    """A pidfd, which becomes readable when that process ends.
 
     Raises:
-        ProcessLookupError: it has.
+        ProcessLookupError: it has ended already.
         OSError: the system has none for us.
 
     """
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(process)
-    # Interpreters that were built for any Linux, as those that uv installs, do not have it.
+    # Portable builds of Python, such as uv's, lack `os.pidfd_open`.
     import ctypes  # noqa: PLC0415 - for them alone
 
     system = ctypes.CDLL(None, use_errno=True)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What encrypts the page beyond this machine: the replica's issued certificate, or else one that it makes at its start.
+"""The page's certificate beyond loopback: the replica's issued one, or else a self-signed one that is made at start.
 
-The one that is made of the group's secret will not do: no browser takes its kind of key.
+The certificate that derives from the group's secret will not do: browsers do not accept Ed25519 keys.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["Certificate"]
 
 
 class Certificate:
-    """See above.
+    """The page's TLS context.
 
     Raises:
         ImportError: `cryptography` is not there.
@@ -32,7 +32,7 @@ class Certificate:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_3
         self.fingerprint = "" if issued else self._make()
-        """Of one that nobody has issued, for a person to compare with what his browser shows."""
+        """The fingerprint of a self-signed certificate, to compare with what the browser shows."""
         self.renew()
 
     def renew(self) -> None:

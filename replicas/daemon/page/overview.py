@@ -2,7 +2,8 @@
 """All that the page and `dthreading top` show, as one document: made of the answers that `dthreading status`, `locks`
 and `why` get, by the same questions to the same members.
 
-Time passes in rounds. Within one, no question is asked twice and no document made twice, however many look.
+Work is done in rounds. Within one, each question is asked and each document is made only once, however many viewers
+there are.
 """
 
 from __future__ import annotations
@@ -33,30 +34,30 @@ __all__ = ["Overview", "View"]
 
 ROUND_S: Final = 2.0
 ROUND_S_MAX: Final = 20.0
-"""How long a round lasts: the longer, the more work the last one was. People wait then, and clients do not."""
+"""The bounds of a round's length, which grows with the last round's work: viewers wait, so that clients do not."""
 
 WORK_PER_S: Final = 20
-"""In questions, of which a document costs as much as `DOCUMENT_WORK`. It is below a hundredth of a core."""
+"""The budget, in questions a second; a document counts as `DOCUMENT_WORK`. That is below a hundredth of a core."""
 
 DOCUMENT_WORK: Final = 10
 
 IDLE_S: Final = 10.0
-"""So long after the last round the connections to the members end."""
+"""How long after the last round the connections to the members are closed."""
 
 LISTED_MAX: Final = 50
-"""Objects, and sessions in jeopardy; whoever looks for another one types its name."""
+"""The most objects, and sessions in jeopardy, that are listed. Others are found by typing their name."""
 
 STUCK_MAX: Final = 3
-"""Objects whose holders keep others waiting, and that are told in full."""
+"""The most objects with blocked waiters that are shown in detail."""
 
 LOCATED_MAX: Final = 16
-"""Threads that are asked where they stand, for one document."""
+"""The most threads whose stacks are fetched for one document."""
 
 PATIENCE_S: Final = 0.3
-"""A document waits so long for programs and other members. What they say later is in the next one."""
+"""How long a document waits for programs and other members. Later answers go into the next one."""
 
 PLACES_MAX: Final = 8
-"""Of what one program says of a thread; ours say no more."""
+"""The most stack frames that are kept of a thread; our clients send no more."""
 
 _LIBRARY: Final = re.compile(r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]")
 
@@ -65,15 +66,15 @@ class View(NamedTuple):
     """What somebody wants to see."""
 
     part: str = ""
-    """Of the objects' names."""
+    """A part of the objects' names to filter by."""
     namespaces: tuple[str, ...] = ()
-    """Patterns of those that he may see; empty: all."""
+    """Patterns of the namespaces that the viewer may see; empty: all."""
     opened: tuple[str, ...] = ()
-    """The namespace and name of an object that is to be told in full."""
+    """The namespace and name of an object to show in detail."""
 
 
 class Overview:
-    """See above."""
+    """Makes the documents, and caches them for a round."""
 
     def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
         self._daemon = daemon
@@ -88,7 +89,7 @@ class Overview:
         """When this round is over, by the loop's clock."""
 
     async def document(self, view: View) -> bytes:
-        """As one line of JSON."""
+        """The document for this view, as one line of JSON."""
         if self._loop.time() >= self.ends_s:
             work = sum(DOCUMENT_WORK if isinstance(key, View) else 1 for key in self._round)
             lasts_s = min(max(ROUND_S, work / WORK_PER_S), ROUND_S_MAX)
@@ -100,14 +101,14 @@ class Overview:
         return line
 
     def close(self) -> None:
-        """Until somebody looks again."""
+        """Drops the cache and the connections, until the next viewer comes."""
         self._round, self._former = {}, {}
         self._asking.close()
 
     def _once(self, key: object, make: Callable[[], Coroutine[Any, Any, Any]]) -> asyncio.Task[Any]:
         if key not in self._round:
             self._round[key] = self._loop.create_task(make())
-            # Whoever waits for it tells of its error. One that nobody has looked at would end the replica.
+            # Its awaiters report its error. An exception that nobody retrieves would end the replica.
             self._round[key].add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._round[key]
 
@@ -115,14 +116,14 @@ class Overview:
         return self._once(question, lambda: self._asking.ask(*question))
 
     async def _latest(self, tasks: dict[Any, asyncio.Task[Any]]) -> dict[Any, Any]:
-        """By their keys, the results of these or else of the round before: who is stopped holds up nobody."""
+        """The tasks' results by key, or else those of the last round, so that a stalled member delays nobody."""
         if waiting := [task for task in tasks.values() if not task.done()]:
             await asyncio.wait(waiting, timeout=PATIENCE_S)
         found = {key: task if task.done() else self._former.get(key) for key, task in tasks.items()}
         return {key: task.result() for key, task in found.items() if task is not None and task.done()}
 
     async def _statuses(self) -> dict[str, dict[str, Any]]:
-        """Of this replica and the members that answer, by address: the leader first, and then this one."""
+        """The statuses of this replica and the members that answer, by address: the leader's first, then this one's."""
         own = await self._ask(self._own, "status")
         if own is None or not own["cluster"]:
             raise ConnectionError("this replica is in no group yet")
@@ -133,7 +134,9 @@ class Overview:
         return dict(sorted(statuses.items(), key=lambda each: each[1]["replica"] != own["leader"]))
 
     async def _listed(self, statuses: dict[str, dict[str, Any]], *question: Any) -> Any:
-        """By the first that knows the question and answers. The leader has applied most, and alone knows of leases."""
+        """The answer of the first replica that gives one. The leader comes first: it has applied most, and alone knows
+        leases.
+        """
         for address, status in statuses.items():
             if status.get("shows") and (listed := await self._ask(address, *question)) is not None:
                 return listed
@@ -169,7 +172,7 @@ class Overview:
         return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
 
     async def _locate(self, objects: list[dict[str, Any]], servers: list[str]) -> None:
-        """Adds to holders and waiters where they stand: `places` as `dthreading why` has them, and their `line`."""
+        """Adds their stacks to holders and waiters: `places` as in `dthreading why`, and the most telling `line`."""
         full = sorted((known for known in objects if "chain" in known), key=lambda known: not known["is_open"])
         parties = [holder for known in full for each in (known, *known["chain"]) for holder in each["holders"][:1]]
         parties += [waiter for known in full for waiter in known["waiters"][: 8 if known["is_open"] else 1]]
@@ -190,19 +193,19 @@ class Overview:
 
 
 def _line(places: Sequence[str]) -> str:
-    """The one that its owner would look at: the innermost that is in no library."""
+    """The innermost frame that is not in a library."""
     return next(iter([place for place in places if not _LIBRARY.search(place)] or places), "")
 
 
 def _concerns(event: dict[str, Any], may: Rights) -> bool:
-    """Whether he may see it. What is of no one namespace may name objects of all."""
+    """Whether the viewer may see the event. One without a namespace may name objects of any."""
     if not may.namespaces or event["kind"] == "election":
         return True
     return bool(event["namespace"]) and not may.forbids_namespace(event["namespace"])
 
 
 def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str, Any]]:
-    """Those that he has a part in. Of waits in other namespaces he sees only for whom they are."""
+    """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for."""
     for deadlock in found:
         waits = [
             {"waits_for": wait["waits_for"], "operation": ""}
@@ -217,7 +220,7 @@ def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str
 def _objects(
     listed: list[dict[str, Any]], busiest: Any, deadlocks: list[dict[str, Any]], view: View
 ) -> list[dict[str, Any]]:
-    """Copies, since answers serve many documents. Those that are told in full have a `chain`."""
+    """The objects as shown; copies, since answers serve many documents. Those shown in detail have a `chain`."""
     objects: list[dict[str, Any]] = []
     told: set[tuple[str, str]] = set()
     room = STUCK_MAX
@@ -238,7 +241,7 @@ def _objects(
 
 
 def _is_stuck(known: dict[str, Any]) -> bool:
-    """Whether its holders have kept somebody waiting for a second. At a queue one waits for work instead."""
+    """Whether its holders have kept somebody waiting for a second. Waiting at a queue does not count."""
     if not known["holders"] or not known["waiters"] or known["waiters"][0]["for_s"] < 1:
         return False
     return "fence" in known or "acquire" in known["waiters"][0]["operation"]
@@ -255,7 +258,7 @@ def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
 
 
 def _worries(statuses: dict[str, Any], now_s: float) -> list[str]:
-    """Of all members; that one of them is missed is said once. Deadlocks are told apart."""
+    """The worries of all members. A missing member is reported once, and deadlocks separately."""
     texts: dict[object, str] = {}
     for status in statuses.values():
         for worry in worries_of(status, now_s):

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The key in a page's address: an operator's right to look, lent to a browser for a day.
 
-It is signed with the secret that has let him in, so nothing is stored and every replica takes it. It is worth nothing
-as soon as his own proof is: when that secret is replaced, his grant ends or is revoked, or his certificate's rights
-change. Where no secret was asked for, it is signed with one that ends with this process.
+It is signed with the secret that authenticated the operator, so nothing is stored and every replica accepts it. It
+expires with the operator's own credentials: when that secret is replaced, the grant ends or is revoked, or the
+certificate's rights change. Where no secret was needed, it is signed with one that ends with this process.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 __all__ = ["PageKeys"]
 
 GOOD_S: Final = 86400
-"""A shift, or a night's incident; an address that was pasted somewhere is soon worth nothing."""
+"""How long a key is valid: enough for a shift or an incident, and an address that leaks soon expires."""
 
 SEAL_BYTES: Final = 16
 
 TICKET_S: Final = 300
-"""For a browser to start, and its user to read a warning of the certificate."""
+"""How long a ticket is valid: enough for a browser to start, and its user to read a certificate warning."""
 
 TICKETS_MAX: Final = 16
-"""Not redeemed yet; the oldest makes room."""
+"""The most unredeemed tickets; beyond that the oldest is dropped."""
 
 
 class PageKeys:
@@ -45,14 +45,14 @@ class PageKeys:
         self._tickets: dict[str, tuple[str, float]] = {}
 
     def make(self, key: Key | None, grant: Grant | None, name: str, namespaces: tuple[str, ...], now_s: float) -> str:
-        """For who came with that secret, grant and certificate's name."""
+        """A key for an operator with that secret, grant and certificate name."""
         ends_s = int(min(now_s + GOOD_S, moment_of(grant.until if grant else "")))
         terms = msgpack.packb((ends_s, namespaces, grant.id if grant else "", name, self._rights(name)))
         seal = _seal(key.secret if key else self._own, terms)
         return base64.urlsafe_b64encode(seal + terms).decode().rstrip("=")
 
     def namespaces(self, text: str, now_s: float) -> tuple[str, ...] | None:
-        """The patterns of those that it shows, or () for all. None: it is no key of ours, or not any more."""
+        """The namespace patterns that the key may see, or () for all. None: the key is invalid or has expired."""
         try:
             data = base64.urlsafe_b64decode(text + "==")
         except ValueError:
@@ -67,7 +67,7 @@ class PageKeys:
         return tuple(namespaces)
 
     def ticket(self, key: str, now_s: float) -> str:
-        """What is exchanged for the key once. It is for a browser's command line, which all users can read."""
+        """A ticket that can be exchanged for the key once. For a browser's command line, which all users can read."""
         if len(self._tickets) >= TICKETS_MAX:
             del self._tickets[next(iter(self._tickets))]
         ticket = os.urandom(SEAL_BYTES).hex()
@@ -75,7 +75,7 @@ class PageKeys:
         return ticket
 
     def redeem(self, ticket: str, now_s: float) -> str:
-        """Its key; "" if it has none any more."""
+        """The ticket's key; "" if it is used up or has expired."""
         key, ends_s = self._tickets.pop(ticket, ("", 0.0))
         return key if now_s < ends_s else ""
 

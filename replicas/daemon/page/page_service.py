@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon's door to all of this: opens the page's port, and answers the questions `page`, `overview` and `trace`."""
+"""The daemon's entry to this package: opens the page's port, and answers the queries `page`, `overview` and `trace`."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 __all__ = ["PageService"]
 
 RECORDINGS_MAX: Final = 8
-"""At one time: each looks at its object after every entry."""
+"""The most traces at one time: each inspects its object after every entry."""
 
 PATTERNS_BYTES_MAX: Final = 1000
-"""Of the namespaces in one key, which has to fit a request."""
+"""The most bytes of namespace patterns in one key, which has to fit a request."""
 
 
 class PageService:
-    """See above. A group that lives on one machine needs no option: its page is opened on loopback when asked for."""
+    """Serves the page. A group on one machine needs no option: its page is opened on loopback on demand."""
 
     def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
         self._daemon = daemon
@@ -55,7 +55,7 @@ class PageService:
         """Serve the page, if the options say so.
 
         Raises:
-            BadOptions: it cannot be.
+            BadOptions: it cannot be served.
 
         """
         if self._daemon.options.page is not None:
@@ -90,7 +90,7 @@ class PageService:
         """Whether the question is answered from here.
 
         Raises:
-            ProtocolError: nobody of ours asks like this.
+            ProtocolError: the arguments are invalid.
 
         """
         clients, core = self._daemon.clients, self._daemon.core
@@ -109,10 +109,10 @@ class PageService:
         return True
 
     def _address(self, connection: int, patterns: tuple[str, ...]) -> dict[str, Any]:
-        """The page's address with a key, for these namespaces or for all that he may see."""
+        """The page's address with a key, for these namespaces or for all that the operator may see."""
         clients, own = self._daemon.clients, self._daemon.options.address
         rights = clients.rights(connection)
-        # A "*" of his is matched by none but a "*" of his rights, so what is covered as text is covered as a pattern.
+        # A "*" in a requested pattern matches only a "*" in the rights, so a pattern covered as text is covered.
         if why := next(filter(None, map(rights.forbids_namespace, patterns)), ""):
             return {"refused": why}
         if len("".join(patterns).encode(errors="replace")) + len(patterns) > PATTERNS_BYTES_MAX:
@@ -139,7 +139,7 @@ class PageService:
             self._daemon.clients.hang_up(connection, "")
 
     def _record(self, connection: int, core: Replica, namespace: str, name: str) -> dict[str, Any]:
-        """A connection's first question begins the recording, and each takes what there is of it."""
+        """A connection's first query starts the recording; each query returns what was recorded since the last."""
         now_us, is_first = time.monotonic_ns() // 1000, connection not in self._recordings
         if is_first:
             if why := self._daemon.clients.rights(connection).forbids_namespace(namespace):
@@ -151,7 +151,7 @@ class PageService:
         recording = self._recordings[connection]
         recording.look(core.machine, now_us)
         taken = recording.take()
-        if is_first:  # for how long they have been there
+        if is_first:  # add how long the present holders and waiters have been there
             aged = [dict(change) for change in taken["changes"]]
             core.observer().complete(aged)
             taken["changes"] = [change | age for change, age in zip(taken["changes"], aged, strict=True)]

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The page over HTTP: its files for whoever asks, and the overview, round after round, for whoever has a key.
 
-The key stands behind the "#" of the address, which no browser sends, and comes here in a header. So it is in no log and
-no referrer; and there is no cookie that another site could ride on.
+The key is in the address's fragment, which browsers do not send, and comes here in a header. So it is in no log and no
+referrer, and there is no cookie for another site to exploit.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ NO_KEY: Final = Page.of(HTTPStatus.FORBIDDEN, "this takes a key that is still go
 
 
 class Site(Web):
-    """See above.
+    """The page's HTTP server.
 
     Args:
         overview: what is shown.
-        keys: who may see it.
-        names: by which this replica is known, besides numbers.
+        keys: checks who may see it.
+        names: this replica's host names; numeric addresses are always accepted.
         tls: what encrypts, beyond this machine.
 
     """
@@ -98,7 +98,9 @@ class Site(Web):
             self._readers -= 1
 
     def _misdirected(self, request: Request) -> Page | None:
-        """Another site may point its own name at this address, and would then be the page's equal to a browser."""
+        """Refuses unknown host names, against DNS rebinding: a site that points its name here would share the page's
+        origin.
+        """
         host = request.headers.get("host", "").lower()
         host = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
         with contextlib.suppress(ValueError):

@@ -14,7 +14,7 @@ PORT: Final = 53
 
 
 class DomainOptions(NamedTuple):
-    """What the operator wants of them."""
+    """The DNS options."""
 
     domain: str
     listen: Address | None
@@ -24,7 +24,7 @@ class DomainOptions(NamedTuple):
 
 
 def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address) -> DomainOptions | None:
-    """What the options come to. `members`: this replica, and those that it is told of; `listen`: where it listens.
+    """The checked DNS options. `members`: this replica and those that the options name; `listen`: where it listens.
 
     Raises:
         BadOptions: with the one sentence that says what to change.

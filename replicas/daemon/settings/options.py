@@ -69,24 +69,24 @@ class Options:
     replace: str
     """The member, by id or address, whose place it takes; "" for none."""
     says_where: bool
-    """Whether `address` or `listen` was named, and is not what a list or a default has come to."""
+    """Whether `address` or `listen` was given explicitly, not derived from a list or a default."""
     flaw: str
-    """What is wrong with the options that place it. It refuses for that, unless its directory knows better."""
+    """What is wrong with the options that place it. That is fatal unless its directory says where it belongs."""
     known_as: int = 0
     """Its id, as its directory has it."""
     data_dir: Path
     memory: bool
-    """Whether it has no directory; so it is with `database`, too."""
+    """Whether it has no directory; also true with `database`."""
     database: str
     """What libpq is to connect to; "" where replicas keep the log themselves."""
     certificates: Certificates | None
-    """That somebody else has issued."""
+    """Certificates that an authority has issued; None: the secret is used."""
     names_file: Path
-    """What the owners of others may do."""
+    """The file that gives the rights of each certificate's owner."""
     secret_file: Path | None
     """None: the one that clients of this user look for as well."""
     refuse_old: bool
-    """Whether the handshake of version 0.1.0 is taken no more."""
+    """Whether the handshake of version 0.1.0 is refused."""
     embedded: bool
     idle_exit_s: float
     lease_s: float
@@ -103,7 +103,7 @@ class Options:
     """Whether the metrics name objects and programs."""
     page: Address | None
     zone: str
-    """Where its machine stands, in the operator's words: what fails together. "" when he does not say."""
+    """The operator's name for this machine's failure domain; "" if none is given."""
     log_level: str
     log_json: bool
 
@@ -217,7 +217,9 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
 
 
 def _located(values: dict[str, Any], data_dir: Path) -> tuple[Place, str]:
-    """Where it is, and what is wrong with that. A directory that was used is heard before anything is refused."""
+    """Its place, and the flaw in the options. If the directory was used before, a flaw is not raised yet: see
+    `start_mode`.
+    """
     try:
         return locate(values), ""
     except BadOptions as error:
@@ -233,7 +235,7 @@ PATHS: Final = (
 
 
 def _check_paths(values: dict[str, Any]) -> None:
-    """An empty path is a variable that is not set: whoever examines "$DIRECTORY" wants no replica started instead."""
+    """Refuses empty paths, which come from unset variables: `--check "$DIRECTORY"` must not start a replica instead."""
     for name in PATHS:
         if values.get(name) == "":
             raise BadOptions(f"--{name.replace('_', '-')} is empty: name a file or directory")

@@ -36,14 +36,14 @@ EMBEDDED_SOCKET: Final = "socket"
 """The name of the embedded group's Unix socket in its directory."""
 
 LONE_ADDRESS_BYTES_MAX: Final = 7 * ADDRESS_BYTES_MAX
-"""The embedded group's, which has no other member to tell of."""
+"""The limit for the embedded group's address, which shares its frame with no other member's."""
 
 GROUP_SIZES: Final = (1, 3, 5, 7)
 """The sizes a group may be formed with. An even group survives no more losses than the odd one below it."""
 
 
 class Place(NamedTuple):
-    """See above."""
+    """A replica's addresses, and those of its group."""
 
     address: Address
     """What others know it by."""
@@ -91,7 +91,9 @@ def told(values: dict[str, Any]) -> Place | None:
 
 
 def listening_for(address: Address, listen: Address | None) -> Address | None:
-    """What to bind to, to be found at `address`: `listen`, where the operator has named one. None: nobody would."""
+    """What to bind to in order to be reached at `address`: `listen`, if the operator gave it. None: that would not
+    reach it.
+    """
     if listen is None:
         return _bindable(address)
     if listen.port != address.port:
@@ -117,7 +119,9 @@ def _listen(values: dict[str, Any]) -> Address | None:
 
 
 def joining_anew(written: dict[str, Any]) -> dict[str, Any]:
-    """What the file of a member says where it is to join, since its disk was lost: no list, and its place in that."""
+    """A member's file as used with `--join` after a lost disk: without `cluster`, but with its own address from that
+    list.
+    """
     own = [str(member) for member in _members(written) if _is_here(member)]
     others = {name: value for name, value in written.items() if name != "cluster"}
     return {"listen": own[0], **others} if len(own) == 1 and "advertise" not in others else others
@@ -164,7 +168,7 @@ def _default(members: tuple[Address, ...], servers: tuple[Address, ...]) -> Addr
 
 
 def _own(members: tuple[Address, ...], servers: tuple[Address, ...], listen: Address) -> Address:
-    """The address that others can find a replica at which listens everywhere."""
+    """The address at which others reach a replica that listens on all addresses."""
     if members:
         own = [member for member in members if _is_here(member)]
         if len(own) == 1:
@@ -222,8 +226,8 @@ def _resolved(address: Address) -> list[tuple[int, str]]:
 
 
 def _bindable(listen: Address) -> Address:
-    """Many systems give a machine's own name an address that it alone can reach (127.0.1.1); others have to reach this
-    replica by that name.
+    """The address to bind. Many systems resolve a machine's own name to loopback (127.0.1.1); then it binds all
+    addresses, so that others reach it by that name.
     """
     if listen.is_local or is_numeric(listen.host):
         return listen
