@@ -254,11 +254,6 @@ def unbind() -> None:
             os.environ.pop(setting.variable, None)
 
 
-def is_bound() -> bool:
-    """Whether the first use has come."""
-    return _bound is not None
-
-
 def is_configured() -> bool:
     """Whether servers were named at all, so that names are meant to be shared. Asked by constructors: reads nothing."""
     return not _bound.embedded if _bound is not None else "servers" in _given or SERVERS_VARIABLE in os.environ
