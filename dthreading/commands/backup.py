@@ -25,7 +25,7 @@ __all__ = ["add_parser"]
 ABOUT: Final = "write the state of the whole group into one file, while it serves"
 
 AGAIN_S: Final = 0.02
-"""Between two questions whether the replica has written its snapshot."""
+"""The interval of polling until the replica has written its snapshot."""
 
 PATIENCE_S: Final = 600.0
 """How long that may take: more than the largest state takes on the slowest disk."""
@@ -65,7 +65,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _file(typed: str) -> Path:
-    """In a folder, a name that sorts by time."""
+    """The file to write. For a folder, a new name in it that sorts by time."""
     if not typed.endswith(os.sep) and not os.path.isdir(typed):  # noqa: PTH112 - which raises where one may not look
         return Path(typed)
     now = dt.datetime.now(dt.UTC)
@@ -73,11 +73,11 @@ def _file(typed: str) -> Path:
 
 
 class _NotWritten(Exception):
-    """The trouble is here, and not with the replica."""
+    """The backup file cannot be written; the replica is not at fault."""
 
 
 def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
-    """The slot of the backup, and its size. What stands at `path` stays until all of it is there."""
+    """Downloads the backup; returns its slot and size. An existing file is replaced only once all of it is there."""
     slot: int | str = ask("backup.begin")
     if isinstance(slot, str):
         raise NotAllowed(slot)
@@ -117,7 +117,7 @@ def _write(file: int, part: bytes) -> None:
 
 
 class _writing(contextlib.AbstractContextManager[None]):  # noqa: N801 - used as a function
-    """An OSError in here is the file's, and not the connection's."""
+    """Turns an OSError into `_NotWritten`, so that it is not taken for the connection's."""
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if isinstance(error, OSError):

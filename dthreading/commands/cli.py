@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `dthreading` command: its words, and what becomes of an answer that cannot be had or written."""
+"""The `dthreading` command: parses its arguments, runs a subcommand, and turns errors into exit codes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(words[:end])
     if "command" in arguments:
         arguments.command += words[end + 1 :]
-    if "run" not in arguments:  # who names no command wants to know which there are
+    if "run" not in arguments:  # without a command, list them
         parser.print_help(sys.stderr)
         return 2
     try:
@@ -70,7 +70,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except GroupUnreachable as error:  # an OSError, too: there is no home to look for the embedded group in
         complain(f"dthreading: {error}")
         return 1
-    except OSError as error:  # whoever cannot be asked is told of in the answer, so this is its writing
+    except OSError as error:  # errors of replicas are part of the answer, so this is an output error
         sys.stdout = None
         complain(f"dthreading: the answer cannot be written: {error.strerror or error}")
         return 1

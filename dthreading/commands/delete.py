@@ -39,7 +39,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if not arguments.force and (use := _use(known)):
         return refuse(f"{described(known)} is in use ({use}); --force deletes it all the same")
     place = known.get("project", known["namespace"])
-    is_foreign = own and place.partition(": ")[0] != own.partition(": ")[0]  # an operator has no place of his own
+    is_foreign = own and place.partition(": ")[0] != own.partition(": ")[0]  # without a namespace nothing is foreign
     if is_foreign and arguments.namespace is None and not _agrees(known):
         where = shlex.quote(place)
         return refuse(f"{described(known)} belongs elsewhere, and is left alone; --namespace {where} deletes it")
@@ -65,7 +65,7 @@ def _agrees(known: dict[str, Any]) -> bool:
 
 
 def _use(known: dict[str, Any]) -> str:
-    """By whom it is used; empty: by nobody."""
+    """Who uses the object, in words; "" if nobody does."""
     if known["holders"]:
         return f"held by {who(known['holders'][0])}"
     if known["waiters"]:

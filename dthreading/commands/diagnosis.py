@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What of the replicas' answers somebody should look at: a sentence each. Without one the exit code is not 1.
+"""The problems that the replicas' answers show, one sentence each. `dthreading status` exits with 1 only if there is
+one.
 
-Each replica's own are those of `wire/worries.py`. Here is what takes a look from outside: who does not answer, and who
-does not belong with the others.
+Each replica's own problems come from `wire/worries.py`. This adds those that only show from outside: who does not
+answer, and who does not belong with the others.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
     "timed out": ". Its process or its machine hangs, or a firewall drops what is sent there",
 }
-"""What to do about a word of the system's."""
+"""Advice for the system's error messages."""
 
 OF_MEMBERS: Final = frozenset({Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT})
-"""Beside the point of a replica that is no member."""
+"""Worries that do not apply to a replica that is no member."""
 
 
 def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: float) -> Iterator[str]:
-    """All there are. `configured`: the servers as the settings name them."""
+    """All worries. `configured`: the servers as the settings name them."""
     formed = [answer for answer in answers if answer.get("cluster")]
     group = max(formed, key=lambda answer: (answer["member"], len(answer["servers"])))["cluster"] if formed else ""
     unnamed = [
@@ -44,7 +45,7 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
     yield from _of_lists(answers)
     yield from _of_replacements(answers)
     found = [(answer, list(_of_replica(answer, group, now_s))) for answer in answers if "error" not in answer]
-    # That others miss a member needs no word where it is said why.
+    # A missing member is not reported again where the reason for its absence is.
     absent = {answer["address"] for answer in answers if answer.get("cluster") != group}
     texts = []
     for answer, own in found:
@@ -64,7 +65,7 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
 
 
 def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:
-    """Of the members by address, as the one knows them that has heard of the latest change; none before 0.2.0."""
+    """The members' ids by address, from the member with the latest configuration; empty before 0.2.0."""
     members = [answer for answer in answers if answer.get("member") and "epoch" in answer]
     latest = max(members, key=lambda answer: answer["epoch"], default={})
     return dict(zip(latest.get("servers", ()), latest.get("ids", ()), strict=False))
@@ -83,7 +84,7 @@ def _of_replacements(answers: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
-    """What keeps several from answering is mostly one thing, here, and is said once."""
+    """Reports silent replicas, grouped by reason: several usually fail for the same one."""
     silent: dict[tuple[str, bool], list[str]] = {}
     for answer in answers:
         if "error" in answer and not is_stray(answer):
@@ -96,7 +97,7 @@ def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def _of_replica(answer: dict[str, Any], group: str, now_s: float) -> Iterator[Worry]:
-    """Its own, with what only the others know of it."""
+    """A replica's own worries, completed with what only the others know of it."""
     if answer.get("member") and answer["role"] == "joining":
         answer = {**answer, "disk_lost": answer.get("disk_lost") or UNKNOWN_ID}
     elif answer.get("member") and answer["cluster"] not in {"", group}:
@@ -136,7 +137,7 @@ def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str], how: str) 
 
 
 def _of_lists(answers: list[dict[str, Any]]) -> Iterator[str]:
-    """Replicas that run and will never meet."""
+    """Reports forming replicas whose `--cluster` lists differ, and so will never meet."""
     lists: dict[tuple[str, ...], str] = {}
     for answer in answers:
         if answer.get("role") == "forming":

@@ -45,7 +45,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _folder() -> Path | None:
-    """That of the first page: the clone's that this code runs from, else what was installed with it."""
+    """The manual's folder: the clone that this code runs from, or else where it was installed."""
     above = Path(__file__).resolve().parents[2:]
     places = above[0], *(prefix / INSTALLED for prefix in above)
     return next((place for place in places if (place / "docs" / "reference.md").is_file()), None)

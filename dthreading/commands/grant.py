@@ -25,7 +25,7 @@ from dthreading.wire.rights import CLIENT, OPERATOR
 __all__ = ["add_parser"]
 
 ID_BYTES = 4
-"""Enough that nobody meets the same twice; short, since it is typed to revoke the grant."""
+"""Long enough to avoid collisions; short, since it is typed to revoke the grant."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
@@ -61,7 +61,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _keep_to_ourselves() -> None:
-    """With the mask of most users, others may read a file that our output goes to; programs refuse such a one."""
+    """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
     with contextlib.suppress(OSError, ValueError):  # no file, or another user's
         output = sys.stdout.fileno()
         if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):

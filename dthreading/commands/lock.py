@@ -71,7 +71,7 @@ def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
 
 
 def seconds(text: str) -> float:
-    """Of an option; argparse calls what is wrong by this function's name."""
+    """Parses an option's value. argparse shows this function's name in its error."""
     if math.isnan(number := float(text)) or number < 0:
         raise ValueError(text)
     return number
@@ -86,7 +86,7 @@ def _run(arguments: argparse.Namespace) -> int:
         raise ValueError("`dthreading lock` needs the signals and forks of Linux or macOS")
     from dthreading.commands.supervisor import Supervisor  # noqa: PLC0415 - cannot be imported elsewhere
 
-    # As we were given it: what is configured is put there.
+    # Copy it first, since `configure` adds to the environment.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     config.configure(namespace=arguments.namespace)
     if settings_of(arguments).by_project:
@@ -119,7 +119,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:
-    """None: others have it."""
+    """Acquires the lock or a permit. None: others hold it."""
     lock = dthreading.Lock(name=name) if shared is None else dthreading.Semaphore(shared, name=name)
     if wait_s is None:
         taken = lock.acquire()
@@ -142,7 +142,7 @@ class _Hold:
         threading.Thread(target=self._ask_on, daemon=True).start()
 
     def lasts(self) -> bool:
-        """Never waits. That it does not is said, once."""
+        """Whether the hold is still ours. Never waits, and reports a loss once."""
         if not self._is_lost and (self._is_taken_away or not runtime.client().holds_are_valid(self._session)):
             self._is_lost = True
             why = "an operator has taken it" if self._is_taken_away else "its session is over"
@@ -151,7 +151,7 @@ class _Hold:
         return not self._is_lost
 
     def release(self) -> bool:
-        """Whether it was ours until now."""
+        """Releases it. Returns whether it was ours until now."""
         if not self.lasts():
             return False
         try:

@@ -28,9 +28,7 @@ def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> Non
 def find_one(
     settings: Settings, arguments: argparse.Namespace, *, own: str | None = None
 ) -> tuple[dict[str, Any], dict[str, Any]] | int:
-    """The status of the replica that was asked, and what it says of the object; or an exit code, and why was said.
-    `own`: the namespace or project that is meant where several have that name.
-    """
+    """The status of the replica that was asked, and its entry for the object; or an exit code, after printing why."""
     found = look(settings, arguments.name)
     if found is None:
         return 1
@@ -57,15 +55,17 @@ def find_one(
 
 
 def meant(settings: Settings, server: str, name: str) -> str:
-    """`nearest`, of the objects there. Not all of them may fit an answer; but one slip leaves half of a name right."""
+    """`nearest` among the group's objects. Not all may fit one answer, but a single typo leaves half of
+    a name intact.
+    """
     half = len(name) // 2
     answers = [ask_one(settings, server, "locks", part) for part in {"", name[:half], name[half:]}]
     return nearest(name, (known["name"] for listed in answers if not isinstance(listed, str) for known in listed))
 
 
 def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
-    """The status of the replica that knows best, and the objects whose name contains `part`. None: no replica answers,
-    which was said.
+    """The status of the most up-to-date replica, and the objects whose name contains `part`. None, after printing why:
+    no replica answers.
     """
     found = best_answer(settings, "locks", part)
     if found is not None and settings.embedded:
@@ -75,13 +75,13 @@ def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, 
 
 
 def refuse(why: str) -> int:
-    """Says why nothing is done; the exit code."""
+    """Prints why nothing is done, and returns the exit code."""
     complain(f"dthreading: {harmless(why)}")
     return 2
 
 
 def have_done(settings: Settings, server: str, done: str, order: str, *about: object, undone: str) -> int:
-    """Tells one replica to do it; the exit code, and why it is not 0 was said.
+    """Sends an order to one replica. Returns the exit code, after printing why if it is not 0.
 
     Args:
         settings: how it is reached.
@@ -89,7 +89,7 @@ def have_done(settings: Settings, server: str, done: str, order: str, *about: ob
         done: in a word, what is to become of the object.
         order: the question that makes it so.
         about: its arguments.
-        undone: what the answer means that there was nothing to do.
+        undone: the message if the replica answers that there was nothing to do.
 
     """
     answer = ask_one(settings, server, order, *about)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading members`: who is in the group, and changing that while the group serves.
 
-Each command says what shall be, again and again until it is so; whichever replica is asked passes it on to the leader.
-So it may be interrupted and given again, and what was begun goes on meanwhile.
+Each command states the desired result, and repeats that until it is reached; any replica passes it on to the leader. So
+a command may be interrupted and given again, and what it began goes on meanwhile.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dthreading.connection import embedded, resolve
 __all__ = ["add_parser", "add_recovery"]
 
 AGAIN_S: Final = 0.1
-"""Between two questions while the group is about it."""
+"""The interval of polling while the group works on a change."""
 
 STARTING_S: Final = 5.0
 """How long a newcomer may take to listen: its process was started a moment ago, perhaps by the same script."""
@@ -34,7 +34,7 @@ UNANSWERED_S: Final = 15.0
 """How long no replica may answer before the command gives up: several elections, and every address tried."""
 
 LOOKING_S: Final = 3.0
-"""The same where nothing is changed: long enough for an election."""
+"""The same for `list`: long enough for an election."""
 
 COLUMNS: Final = ("replica", "address", "role", "state")
 
@@ -89,7 +89,7 @@ def _recover(arguments: argparse.Namespace) -> int:
 
 
 class _Refused(Exception):
-    """It will not be done; the text is one sentence."""
+    """The request is refused; the text is one sentence."""
 
 
 class _Unanswered(Exception):
@@ -212,7 +212,7 @@ class _Group:
             time.sleep(AGAIN_S)
 
     def member(self, typed: str) -> str:
-        """Its address as the group has it, where another spelling was typed, or its host alone; else what was typed."""
+        """The member's address as the group spells it, given another spelling or only its host; else what was typed."""
         if not typed or typed.isdecimal():
             return typed
         listed = [row["address"] for row in self.ask("list")["members"]]

@@ -18,7 +18,7 @@ from dthreading.errors import DThreadingError
 __all__ = ["add_parser"]
 
 AGAIN_S: Final = 0.05
-"""Between two questions while the group is about it."""
+"""The interval of polling while the group works on a change."""
 
 PATIENCE_S: Final = 15.0
 """How long it may take: several elections."""
@@ -135,7 +135,7 @@ def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any
 
 
 def _known(place: str) -> Any:
-    """What a program would know of that class.
+    """The `ClassInfo` of the class at `place`.
 
     Raises:
         ValueError: there is none; says why.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading page`: opens the page that a replica serves, with a key that this command's own proof has earned."""
+"""`dthreading page`: opens the page that a replica serves, with a key that has this command's own rights."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any] | int:
-    """What the first replica that serves a page says of it; or an exit code, and why was said."""
+    """The address and key from the first replica that serves a page; or an exit code, after printing why."""
     replicas = showing(settings)
     if isinstance(replicas, str):
         complain(f"dthreading: {replicas}")
@@ -68,6 +68,6 @@ def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any] | int:
 def _open(url: str) -> bool:
     import webbrowser  # noqa: PLC0415 - brings much
 
-    # Without a screen it would take a browser for text, which runs no script.
+    # Without a display `webbrowser` would start a text browser, which runs no script.
     has_screen = sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))
     return has_screen and url.startswith(("http://", "https://")) and webbrowser.open(url)

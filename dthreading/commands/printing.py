@@ -13,11 +13,11 @@ from typing import Any, Final
 __all__ = ["complain", "cut", "harmless", "lasting", "nearest", "print_json", "print_table", "say", "table_of", "who"]
 
 _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
-"""Each is used from twice itself on."""
+"""A unit is used from twice its size on."""
 
 
 WIDE: Final = 64
-"""What is longer pushes its own row aside, and not all of them: a name may have a thousand characters."""
+"""A longer cell shifts only its own row, and does not widen the column: a name may have a thousand characters."""
 
 
 def say(text: str) -> None:
@@ -54,7 +54,7 @@ def table_of(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[
 
 
 def cut(line: str, places: int) -> str:
-    """As much of it as a terminal has places for."""
+    """As much of the line as fits that many terminal columns."""
     line = line[:places]
     while _places(line) > places:
         line = line[:-1]
@@ -62,13 +62,13 @@ def cut(line: str, places: int) -> str:
 
 
 def _width(places: list[int]) -> int:
-    """Of a column whose cells take so many places, the header's first. Where all are long, they stand in line."""
+    """The width of a column, given those of its header and cells. Long cells count only if all are long."""
     header, *cells = places
     return max(header, *([width for width in cells if width <= WIDE] or cells), 0)
 
 
 def _places(text: str) -> int:
-    """How many places it takes on a terminal."""
+    """How many terminal columns the text takes."""
     if text.isascii():
         return len(text)
     wide = sum(unicodedata.east_asian_width(character) in "WF" for character in text)
@@ -76,12 +76,12 @@ def _places(text: str) -> int:
 
 
 def harmless(text: str) -> str:
-    """What clients have said, without what would move the cursor."""
+    """Text from clients, with control characters escaped."""
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 
 
 def nearest(name: str, names: Iterable[str]) -> str:
-    """The end of a sentence that says that `name` is not there: which of `names` may be meant; "" if none is near."""
+    """A "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
     by_lower = {known.lower(): known for known in names}
     near = difflib.get_close_matches(name.lower(), by_lower, 1)
     near = near or sorted((known for known in by_lower if name.lower() in known), key=len)
@@ -89,7 +89,7 @@ def nearest(name: str, names: Iterable[str]) -> str:
 
 
 def lasting(party: dict[str, Any]) -> str:
-    """For how long somebody has or does something, as replicas say it; "" where they do not know."""
+    """How long a party has held or waited, in words; "" if the replica does not know."""
     seconds = party.get("for_s")
     if seconds is None:
         return ""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How the commands ask: each replica by itself, so an answer is one replica's own state, without a quorum.
+"""How the commands ask: each replica separately, so an answer is that replica's own state, without a quorum.
 
-It is there also when the group is not, which is when one wants to look.
+That works also when the group is down, which is when one wants to look.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ __all__ = [
 
 
 class Refusal(str):
-    """A reason for no answer that is no silence: a secret, a right or a certificate is wrong. Waiting does not help."""
+    """An error that is not silence: a secret, a right or a certificate is wrong. Waiting does not help."""
 
     __slots__ = ()
 
@@ -70,7 +70,7 @@ def ask_all(settings: Settings) -> list[dict[str, Any]]:
 
 
 def _weight(answers: list[dict[str, Any]]) -> tuple[bool, int, int]:
-    """Of these answers from one group: the heaviest group is the one that was meant."""
+    """Ranks a group by its answers; the highest is taken for the one that was meant."""
     return any(answer["leader"] for answer in answers), len(answers), len(answers[0]["servers"])
 
 
@@ -94,7 +94,7 @@ def is_same(server: str, member: str) -> bool:
 
 
 def _ask_each(settings: Settings, servers: tuple[str, ...]) -> list[dict[str, Any]]:
-    """All at once."""
+    """Asks all servers for their status, in parallel."""
     if not servers:
         return []
     with ThreadPoolExecutor(len(servers)) as pool:
@@ -128,15 +128,17 @@ def why_not(error: Exception) -> str:
 
 
 def failure(server: str, why: str) -> str:
-    """The sentence for it. Who reads "did not answer" goes to look at networks and firewalls."""
+    """The message for a failed question. A refusal is worded apart: "did not answer" sends people to
+    check the network.
+    """
     return f"no access to {server}: {why}" if isinstance(why, Refusal) else f"{server} did not answer: {why}"
 
 
 def best_answer(
     settings: Settings, question: str, *about: object
 ) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
-    """The status of the replica that knows best, and what it answers to a question about many things. None: no replica
-    answers, which was said.
+    """The status of the most up-to-date replica, and its answer to a question that lists things. None, after printing
+    why: no replica answers.
     """
     everybody = ask_all(settings)
     for answer in in_order(everybody):
@@ -152,15 +154,13 @@ def best_answer(
 
 
 def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Those that answered, who knows best first: the leader has applied all that was answered; without one, whoever has
-    applied most.
-    """
+    """The replicas that answered, the most up-to-date first: the leader, then by how much they have applied."""
     answers = [answer for answer in everybody if "error" not in answer]
     return sorted(answers, key=lambda answer: (answer.get("role") == "leader", answer.get("applied", 0)), reverse=True)
 
 
 def showing(settings: Settings) -> list[dict[str, Any]] | str:
-    """The status of the replicas that can give an overview, who knows best first; or why there is none."""
+    """The statuses of the replicas that can give an overview, the most up-to-date first; or why there is none."""
     everybody = ask_all(settings)
     answers = in_order(everybody)
     if not answers:
@@ -170,7 +170,7 @@ def showing(settings: Settings) -> list[dict[str, Any]] | str:
 
 
 def warn_of_age(answer: dict[str, Any]) -> None:
-    """Who has just lost the majority looks at what was, and should not take it for what is."""
+    """Warns that the answer of a replica without a leader may be out of date."""
     if answer.get("leader") is None:
         complain(f"{answer['address']} hears no leader: this is what it knew last, and may be out of date")
 

@@ -17,7 +17,9 @@ __all__ = ["add_parser"]
 ABOUT: Final = "take a lock from a program that does not give it back, or with --session all that a program has"
 
 LOCKS: Final = kinds_of(Family.LOCK)
-"""A hold is known by its fence. Nobody could tell a permit that was given back from one that is given back again."""
+"""Only locks can be released by force, since a fence identifies the hold. A permit could be given back
+twice unnoticed.
+"""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
@@ -74,7 +76,7 @@ def _end(settings: Settings, arguments: argparse.Namespace) -> int:
 def _take(
     settings: Settings, arguments: argparse.Namespace, server: str, what: str, parties: list[Any], *order: Any
 ) -> int:
-    """Has it taken from them, and says so."""
+    """Sends the order, and prints what was taken."""
     undone = f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})"
     if code := have_done(settings, server, "done", *order, signature(), undone=undone):
         return code

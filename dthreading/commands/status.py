@@ -52,18 +52,18 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _rare_columns(answers: list[dict[str, Any]]) -> tuple[str, ...]:
-    """Those where there is something to see: places that were named, and versions that differ, as in an upgrade."""
+    """Optional columns: zones if any are named, and versions if they differ, as in an upgrade."""
     zones = ("zone",) if any(answer.get("zone") for answer in answers) else ()
     versions = {_version(answer) for answer in answers if "error" not in answer}
     return zones + (("version",) if len(versions) > 1 else ())
 
 
 def _version(answer: dict[str, Any]) -> str:
-    return str(answer.get("version", "0.1.0"))  # which did not say so
+    return str(answer.get("version", "0.1.0"))  # which reports no version
 
 
 def _compared(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """With how many entries each is behind the one of its group that knows most."""
+    """Adds to each answer how many entries it is behind the most advanced replica of its group."""
     newest: dict[str, int] = {}
     for answer in answers:
         if "applied" in answer:

@@ -23,11 +23,11 @@ __all__ = ["Supervisor"]
 PASSED_ON: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 
 LOOK_S: Final = 0.05
-"""Between two looks whether the command may go on, or whether what is being stopped has ended."""
+"""How often to check whether the command may go on, or has ended after being stopped."""
 
 
 class Supervisor:
-    """Of one command. To be entered before any thread is started, since it forks.
+    """Supervises one command. Must be entered before any thread is started, since it forks.
 
     Args:
         grace_s: from SIGTERM to SIGKILL when the command is stopped; None: it never is.
@@ -93,7 +93,7 @@ class Supervisor:
     def _heard(self, number: int, _: object) -> None:
         self.was_interrupted |= number == signal.SIGINT
         if self._early is None:
-            sys.exit(128 + number)  # by an orderly end we leave the line at once
+            sys.exit(128 + number)  # a clean exit leaves the lock's queue at once
         elif self._process is None:
             self._early.append(number)
         elif number not in {signal.SIGINT, signal.SIGQUIT} or not _has_terminal():  # which has sent it to both of us
@@ -115,7 +115,7 @@ class Supervisor:
                 os.waitpid(guard, 0)
 
     def _stop(self, pid: int) -> None:
-        """It and all that it has started: a shell that is ended leaves its children running."""
+        """Stops the command and all its descendants: a shell that is ended leaves its children running."""
         if self._grace_s is None:
             return
         deadline = time.monotonic() + self._grace_s
@@ -140,7 +140,7 @@ def _family(pids: set[int]) -> set[int]:
 
 
 def _send(pids: set[int], number: int) -> set[int]:
-    """Those that have got it."""
+    """Sends the signal, and returns the processes that it reached."""
     reached = set()
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -150,7 +150,7 @@ def _send(pids: set[int], number: int) -> set[int]:
 
 
 def _has_terminal() -> bool:
-    """Whether we run in the foreground of one."""
+    """Whether we run in the foreground of a terminal."""
     try:
         with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
             return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()

@@ -32,7 +32,7 @@ ABOUT: Final = "who holds, who waits and how the group fares, live; q ends it"
 AGAIN_S: Final = 1.0
 
 EVENTS_SHOWN: Final = 5
-"""On a screen; the rest of it is for the objects."""
+"""The most events on a live screen, whose other lines are for the objects."""
 
 PLAIN, BOLD, FAINT, RED, YELLOW = "0", "1", "2", "1;31", "33"
 
@@ -69,7 +69,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _overviews(settings: Settings, part: str) -> Iterator[dict[str, Any] | str]:
-    """One after the other, from one replica for as long as it answers; or why there is none."""
+    """Successive overviews, from one replica for as long as it answers; or why there is none."""
     while True:
         replicas = showing(settings)
         if isinstance(replicas, str):

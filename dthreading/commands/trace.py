@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace`: what a replica records of one object, written as the trace events that Perfetto opens.
 
-The object is one process there, with the number of those who wait, rows of holds and rows of waits. Each span is called
+The object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. Each span is named
 after its program, which gives it its colour.
 """
 
@@ -31,13 +31,13 @@ __all__ = ["RECORDED_S", "Trace", "record"]
 RECORDED_S: Final = 10.0
 
 TAKE_S: Final = 0.25
-"""From one question to the next: the replica keeps what the busiest lock does in a second."""
+"""The interval of fetching: the replica buffers about one second of the busiest lock."""
 
 _PROCESS: Final = {"pid": 1}
 
 
 def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> int:
-    """Records that object, and writes the file: also what there is when the replica is lost. The exit code."""
+    """Records that object and writes the file, even if the replica is lost midway. Returns the exit code."""
     seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
     if not replica.get("shows"):
         return refuse(f"{server} has an older dthreading, which records nothing")
@@ -89,7 +89,8 @@ class Trace:
     Args:
         file: where to.
         title: the object, for people.
-        first: the replica's first answer. Who was there before it is drawn from when he came, and time begins then.
+        first: the replica's first answer. Holds and waits that began earlier are drawn from their start, the earliest
+            at time 0.
 
     """
 
@@ -113,7 +114,7 @@ class Trace:
         self.add({**first, "changes": changes})
 
     def add(self, answer: dict[str, Any]) -> None:
-        """What the replica has told next."""
+        """Adds the replica's next answer."""
         for change in answer["changes"]:
             self._now_us = change["at_us"] - self._zero_us
             if "session" in change:

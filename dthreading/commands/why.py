@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading why`: who has an object, since when, at which line of which program; who waits for it; and what for its
-holder waits himself.
+"""`dthreading why`: who holds an object, since when, at which line of which program; who waits for it; and what its
+holder waits for.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["add_parser"]
 ABOUT: Final = "who holds an object, since when, at which line of which program, and who waits for it"
 
 ASKED_MAX: Final = 10
-"""So many programs are asked where they stand: the holders and the first in line."""
+"""The most threads whose stacks are fetched: the holders and the first in line."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
@@ -67,8 +67,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _locate(settings: Settings, answer: dict[str, Any], known: dict[str, Any]) -> None:
-    """Adds to holders and waiters the lines where they stand, as `places`. Each program is asked by way of the replica
-    that it is connected to, which that one alone knows.
+    """Adds their stacks to holders and waiters, as `places`. Only the replica that a program is connected to can ask
+    it, so each is tried.
     """
     known["holders"] = holders_of(known)
     parties = [party for party in (*known["holders"], *known["waiters"]) if party.get("thread")][:ASKED_MAX]

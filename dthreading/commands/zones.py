@@ -13,7 +13,7 @@ __all__ = ["crowded"]
 
 
 def crowded(answers: Iterable[dict[str, Any]]) -> str:
-    """What is wrong with the places of these replicas, as they told of them themselves; "": nothing that is known."""
+    """A warning if a majority of the members is in one zone; else ""."""
     members = [answer for answer in answers if answer.get("member") and "database" not in answer]
     zones = Counter(zone for member in members if (zone := member.get("zone")))
     zone, count = max(zones.items(), key=lambda each: each[1], default=("", 0))

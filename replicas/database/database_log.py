@@ -60,7 +60,7 @@ class DatabaseLog:
         replica: an id that the database has given.
         address: where it listens.
         slot, chain, configuration, promised: of the snapshot that it starts from.
-        leap: settings like the given ones, with which fences go on far above all that any group has given.
+        leap: returns the given settings with a fence floor far above any fence that was ever granted.
 
     """
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The addresses of members that the group knows by name, as this machine finds them. Asked again and again."""
+"""Resolves the host names of members, periodically."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ class Hosts:
     def __init__(self) -> None:
         self._found: dict[str, tuple[str, ...]] = {}
         self.private: set[str] = set()
-        """Names that mean something only here: from /etc/hosts, or with the domains that this machine appends."""
+        """Names that resolve only here: from /etc/hosts, or by this machine's search domains."""
 
     def addresses(self, host: str) -> Sequence[str]:
         """The numeric ones, as far as they are known."""
         return (host,) if is_numeric(host) else self._found.get(host, ())
 
     async def look_up(self, nodes: Sequence[Node]) -> None:
-        """Ask for all that have a name."""
+        """Resolves all nodes that have a host name."""
         named = [node.host for node in nodes if not is_numeric(node.host)]
         answers = await asyncio.gather(*map(_ask, named), *(_ask(f"{host}.") for host in named))
         own = []

@@ -39,7 +39,7 @@ def main(argv: Sequence[str]) -> None:
     arguments = parser.parse_args(argv)
     logging.basicConfig(stream=sys.stdout, format="%(levelname)s %(message)s")
     logging.getLogger("dthreading").setLevel(logging.INFO)
-    # What ends a replica may reach this process, too; and then the replica hands over first, and is asked meanwhile.
+    # Signals for the replica may reach this process too, which has to answer while the replica hands over.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     asyncio.run(_run(dns.name.from_text(arguments.domain), arguments.sockets, arguments.route53))
@@ -66,7 +66,7 @@ async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted: str | N
 
 
 async def _views() -> AsyncIterator[View]:
-    """What the replica says; and the same again after a while, since names may have moved."""
+    """Yields each view from the replica, and repeats it after a while, since host names may resolve differently."""
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     view: View | None = None

@@ -19,7 +19,7 @@ PACKETS_AT_ONCE: Final = 64
 """Answered before anything else has its turn."""
 
 CONNECTIONS_MAX: Final = 200
-"""By TCP, at one time. Who comes beyond that is turned away, and asks another replica."""
+"""The most TCP connections at one time. Further clients are turned away, and ask another replica."""
 
 IDLE_S: Final = 10.0
 """How long a connection may say nothing, or take nothing."""
@@ -65,7 +65,7 @@ class NameServer:
                 return
             answer = self.responder.answer(packet, udp=True)
             if answer is not None:
-                with contextlib.suppress(OSError):  # the asker's look-out: he asks again
+                with contextlib.suppress(OSError):  # the client asks again
                     self._udp.sendmsg([answer], [_from(*about) for about in asked], 0, asker)
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -89,7 +89,7 @@ class NameServer:
 
 
 def _from(level: int, kind: int, data: Any) -> tuple[int, int, Any]:
-    """What says which address a packet came to, as what says which one its answer leaves from."""
+    """Turns a received packet's info into that for its answer, which leaves from the address that was asked."""
     if level == socket.IPPROTO_IP:
         # struct in_pktinfo: the interface, the address to send from, the address that was asked.
         return level, kind, bytes(4) + data[4:8] + bytes(4)

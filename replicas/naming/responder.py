@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """From a packet to its answer, and nothing else: knows no socket and no clock. dnspython reads and writes them.
 
-A stranger may send anything. So the counts are looked at before anything is parsed (a packet that claims 800 questions
-takes milliseconds), what is an answer itself is not answered (two servers might talk for ever), and what was answered
-once is remembered by its question.
+A stranger may send anything. So the header's counts are checked before parsing (a packet that claims 800 questions
+takes milliseconds), responses are never answered (two servers might talk for ever), and answers are cached.
 """
 
 from __future__ import annotations
@@ -27,10 +26,10 @@ if TYPE_CHECKING:
 __all__ = ["TCP_BYTES_MAX", "UDP_BYTES_MAX", "Responder"]
 
 UDP_BYTES_MAX: Final = 1232
-"""The largest answer by UDP, also to whoever takes more: it fits one packet on every way. More comes by TCP."""
+"""The largest answer by UDP, even if the client accepts more: it fits one packet on any path. More goes by TCP."""
 
 PLAIN_BYTES_MAX: Final = 512
-"""The same for whoever does not say how much he takes."""
+"""The same for a client without EDNS."""
 
 TCP_BYTES_MAX: Final = 65535
 
@@ -38,8 +37,9 @@ REMEMBERED_MAX: Final = 4096
 """Answers that are kept, half a kilobyte each. Names that strangers make up push each other out."""
 
 DEPTH_MAX: Final = 8
-"""Labels more than the domain has that a name may have to be looked at. Ours has two at most, and a name of a hundred
-labels takes dnspython as long as a dozen others."""
+"""The most labels below the domain in a name that is parsed. Ours have two at most, and a name of a hundred labels
+takes dnspython as long as a dozen others.
+"""
 
 HEADER: Final = struct.Struct("!HHHHHH")
 
@@ -47,8 +47,9 @@ QUESTION_TAIL: Final = 4
 """Type and class, behind the name of a question."""
 
 OPTIONS_HEAD: Final = 9
-"""Of what follows the question: how large an answer may be, the version and the flags of EDNS. Behind it are options,
-which change nothing here, and one of them is another one each time."""
+"""The fixed part of the EDNS record: payload size, version and flags. The options after it change nothing here, and one
+of them differs in each query.
+"""
 
 
 class Responder:
@@ -82,7 +83,7 @@ class Responder:
             return _refusal(number, flags, dns.rcode.REFUSED)
         tail = name_end + QUESTION_TAIL
         name = packet[HEADER.size : name_end]
-        # The case of letters is the asker's, who wants to see it again, and means nothing.
+        # Names match without case, but the answer has to echo the client's spelling.
         key = (flags, more, udp, name.lower(), packet[name_end:tail], packet[tail : tail + OPTIONS_HEAD])
         known = self._remembered.get(key)
         if known is None:
@@ -145,6 +146,6 @@ def _end_of_name(packet: bytes) -> tuple[int, int]:
 
 
 def _refusal(number: int, flags: int, code: dns.rcode.Rcode) -> bytes:
-    """To what nobody looks at: an answer without a question."""
+    """An error response without a question section, for a query that was not parsed."""
     kept = flags & (dns.flags.RD | 0x7800)
     return HEADER.pack(number, dns.flags.QR | kept | code, 0, 0, 0, 0)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["NotOurs", "connect", "keep"]
 
 KINDS: Final = ("A", "AAAA", "SRV", "TXT")
-"""Whose name servers are asked, and who answers for the zone, is Amazon's business."""
+"""The record types that we keep. NS and SOA are Amazon's business."""
 
 ATTEMPTS: Final = 8
 """How often botocore tries a request that Amazon is too busy for, after longer and longer pauses."""

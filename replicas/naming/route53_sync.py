@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When Amazon's records are looked at: after a change, while this replica leads, and from time to time."""
+"""Decides when the leader syncs the records in Route 53: after each change, and periodically."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["Route53Sync"]
 log = logging.getLogger("dthreading.naming")
 
 BETWEEN_S: Final = 2.0
-"""Before the records are looked at again, which takes three requests: an account may make five a second."""
+"""The least time between two syncs. Each takes three requests, and an account may make five a second."""
 
 CHECK_S: Final = 600.0
 """How long it may take until what somebody else has changed there is mended."""
@@ -42,7 +42,7 @@ class Route53Sync:
         self._changed = asyncio.Event()
 
     def told(self, zone: Zone, view: View) -> None:
-        """What is known now. Only the leader's word counts."""
+        """Takes the present zone and view. Only the leader syncs them."""
         wanted = (zone, view) if view.leads else None
         if wanted != self._wanted:
             self._wanted = wanted

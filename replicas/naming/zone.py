@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records that a view of the group comes to. Asks nobody and opens nothing.
+"""The DNS records for a view of the group. No I/O.
 
     locks.example.org.                    SOA, NS, A, AAAA, TXT
     _dthreading._tcp.locks.example.org.   SRV: where each member listens
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 __all__ = ["TTL_S", "Zone", "zone_of"]
 
 TTL_S: Final = 30
-"""How long others may remember an answer, and so how long a program that starts may be sent to members of before."""
+"""How long an answer may be cached, and so how long a new program may be sent to former members."""
 
 SERVICES: Final = ("_dthreading", "_concoord")
 
@@ -58,13 +58,13 @@ class Zone(NamedTuple):
 def zone_of(
     domain: Name, view: View, addresses: Callable[[str], Sequence[str]], private: Container[str] = frozenset()
 ) -> Zone:
-    """See above.
+    """The zone for that view.
 
     Args:
         domain: its name.
         view: the members.
         addresses: the numeric ones of a host, as far as they are known; none is as good as any.
-        private: hosts whose names look full, and mean something to their neighbours alone.
+        private: hosts whose names look fully qualified, but resolve only locally.
 
     """
     names: dict[Name, _Records] = {domain: {}}
