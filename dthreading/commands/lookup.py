@@ -28,7 +28,9 @@ def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> Non
 def find_one(
     settings: Settings, arguments: argparse.Namespace, *, own: str | None = None
 ) -> tuple[dict[str, Any], dict[str, Any]] | int:
-    """The status of the replica that was asked, and its entry for the object; or an exit code, after printing why."""
+    """The status of the replica that was asked, and its entry for the object; or an exit code, after printing why.
+    `own`: the namespace or project that is meant where several have that name.
+    """
     found = look(settings, arguments.name)
     if found is None:
         return 1

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What CPython's bytecode says of one call in a module or class body: what takes its result, and whether it is made
-again. So no source is needed.
+"""Reads from CPython's bytecode where the result of a call goes, and whether the call is in a loop. So naming needs no
+source.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _LAST: Final = frozenset(
     for code, name in enumerate(opname)
     if name.startswith(("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD"))
 )
-"""What the next instruction does not follow. (Conditional jumps are named otherwise.)"""
+"""The instructions that never fall through to the next one. (Conditional jumps are named otherwise.)"""
 _NAME_STORES: Final = frozenset({opmap["STORE_NAME"], opmap["STORE_GLOBAL"]})
 """What makes a name of a module or class. Names of functions are made anew in each call."""
 
@@ -92,19 +92,21 @@ def is_stored_under_key(code: CodeType, call: int) -> bool:
 
 
 def instruction_at(code: CodeType, offset: int) -> int:
-    """Where that begins: a frame that has called a function of Python may stand in the caches behind its call."""
+    """The offset at which that instruction begins: a frame that has called a Python function may point into the call's
+    caches.
+    """
     while offset > 0 and code.co_code[offset] == _CACHE:
         offset -= 2
     return offset
 
 
 def operation_at(code: CodeType, offset: int) -> str:
-    """Its name."""
+    """The name of the instruction at that offset."""
     return opname[code.co_code[offset]]
 
 
 def operation_after(code: CodeType, call: int) -> str:
-    """The name of what is done with the result."""
+    """The name of the instruction that takes the call's result."""
     position = call + 2
     while position < len(code.co_code) and code.co_code[position] in _SKIPPED | {_EXTENDED_ARG}:
         position += 2
@@ -115,7 +117,7 @@ T = TypeVar("T")
 
 
 def _of_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
-    """Reads a module once, however many objects it makes. (`functools.cache` would hash all of it each time.)"""
+    """Caches the result for the last code object. (`functools.cache` would hash the whole code at each call.)"""
     last: list[tuple[Any, list[T]]] = [(None, [])]
 
     def remembered(code: CodeType) -> list[T]:
@@ -166,14 +168,14 @@ class _Jump(NamedTuple):
     target: int
     """-1: none within this code."""
     is_last: bool
-    """The next instruction does not follow it."""
+    """Whether it never falls through to the next instruction."""
 
 
 def inside_loop(code: CodeType, offset: int) -> bool:
-    """Whether some way leads from the instruction at `offset` back to it.
+    """Whether some path leads from the instruction at `offset` back to it.
 
-    A jump back over it is none yet: from 3.12 on the compiler moves what is rarely run, such as the cleaning up after
-    a `with` and the handlers of a `try`, behind everything else, from where it jumps back.
+    A backward jump over it does not prove that: from 3.12 on the compiler moves cold code, such as the clean-up of a
+    `with` and the handlers of a `try`, to the end, from where it jumps back.
     """
     turns = _turns(code)
     if not any(turn.target <= offset < turn.position for turn in turns if turn.target >= 0):

@@ -100,7 +100,7 @@ def _partition_leader(group: Group, luck: random.Random) -> Iterator[str]:
 
 @contextmanager
 def _one_way_cuts(group: Group, luck: random.Random) -> Iterator[str]:
-    """Of one replica to all others or the other way round; or here and there."""
+    """Cuts the leader's outgoing links, or its incoming ones, or random ones."""
     victim = _leading(group, luck)
     others = [replica for replica in group.replicas if replica is not victim]
     shape = luck.randrange(3)
@@ -178,10 +178,10 @@ class Striker:
     struck nothing in the end raises AssertionError: its test has shown nothing.
 
     Args:
-        kinds: of strikes; each time one of them, by chance.
+        kinds: the kinds of strikes, of which one is chosen at random each time.
         every: seconds from the beginning of one strike to that of the next.
         lasts: seconds that one lasts at most; by default half of `every`. Most are much shorter.
-        seed: of what is left to chance. The same one chooses the same strikes; what comes of them is another matter.
+        seed: the random seed. The same seed chooses the same strikes, though their effects may differ.
 
     Raises:
         ValueError: there is no nemesis of that name.
@@ -279,7 +279,7 @@ class Striker:
         while not self._ending.is_set() and self._error is None:
             began = time.monotonic()
             try:
-                # All that is chosen is chosen by numbers of its own: how a strike goes must not change the next one.
+                # Each strike gets its own generator, so that its course does not change the next one.
                 self._strike(luck.choice(self._kinds), random.Random(luck.random()), luck.random() ** 2 * self._lasts)
             except BaseException as error:  # noqa: BLE001 - raised where the test waits, or the context ends
                 self._error = error

@@ -9,8 +9,8 @@
 
 Without the fence it takes whatever comes, as most files and databases do, and `check` tells what that has led to.
 
-It is a file to whose end each process writes one line for each thing that it does. What becomes of a line follows from
-those before it, so nothing has to be locked, and a process may be killed or stopped at any moment.
+It is a file to which each process appends one line for each operation. The outcome of a line follows from those before
+it, so nothing has to be locked, and a process may be killed or stopped at any moment.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class _State:
     """How many writes were taken."""
     writer: str = ""
     known: dict[str, tuple[int, int | None]] = field(default_factory=dict)
-    """By who reads and writes, the version that he has seen last, and with which fence."""
+    """By client, the version that it has seen last, and with which fence."""
     lost: list[str] = field(default_factory=list)
     refused: int = 0
     """How many reads and writes came with a fence that was out of date."""
@@ -76,7 +76,7 @@ class _State:
         if written:
             value = from_plain(written[0])
             version, with_fence = self.known.get(who, (self.version, fence))
-            if version != self.version and with_fence in {fence, None}:  # else what he knew was of a former grant
+            if version != self.version and with_fence in {fence, None}:  # else it read under an earlier grant
                 lost = f"{who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
                 if held is not None and held < (self.writers_fence or 0):
                     lost += f": the fence went back from {self.writers_fence} to {held}"
@@ -167,7 +167,7 @@ class Resource:
         lines: list[list[Any]] = [[*json.loads(text), None, 0.0][:6] for text in self._whole_lines(0).splitlines()]
         latest = 0.0
         for number, (line, who, fence, written, held, began) in enumerate(lines):
-            # Who stood still between his look at the clock and his line has come just before the next one.
+            # A process that was paused between reading the clock and writing is dated just before the next line.
             at = latest = began if began >= latest else max(latest, lines[min(number + 1, len(lines) - 1)][5])
             lost = len(state.lost)
             let_in = state.take(line, who, fence, written, held)

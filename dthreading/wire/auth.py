@@ -70,7 +70,9 @@ ENCRYPT: Final = "encrypt"
 
 
 class Relayed(NotAuthenticated):
-    """The other end knows the secret, but a relay stands in between, or it accepts only encrypted connections."""
+    """The other end knows the secret, but a relay stands in between, or it accepts only encrypted connections. A relay
+    is harmless on an encrypted connection, since it can read nothing.
+    """
 
 
 class Binding(NamedTuple):

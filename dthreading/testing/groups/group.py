@@ -37,7 +37,7 @@ ANSWER_S: Final = 1.0
 """For the answer of one replica, which may be paused or cut off."""
 
 LOOK_S: Final = 0.02
-"""Between two questions to those who do not say by themselves what is waited for."""
+"""The interval of polling."""
 
 
 def ask_each(
@@ -70,16 +70,15 @@ def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: floa
 
 
 class Group:
-    """Replicas as processes. What is said to some replicas, by themselves or
-    by name, is said to all where none is named.
+    """Replicas as processes. Methods take replicas or their names, and apply to all replicas if none is given.
 
     Args:
         size: 1, 3, 5 or 7.
         memory: keep nothing on disk; then a replica that has ended does not come back.
         options: further options of `dthreading-server`, for all of them.
         directory: where data, logs and the secret go; None: a temporary one, removed at the end.
-        secret: whether they have one.
-        keeper: what they end with, if not with this group alone.
+        secret: whether the group has a secret.
+        keeper: the `Reaper` that ends the replicas; None: one of this group's own.
 
     """
 
@@ -114,7 +113,7 @@ class Group:
         for _ in range(size):
             self._add()
         self._usual = [[replica.site for replica in self.replicas]]
-        """Where a test finds the replicas: the last of these."""
+        """A stack of memberships; each test starts with the last one."""
         self.deeds: list[str] = []
         """What the present test has done to them."""
         self.terms.formed_with = self.address
@@ -184,7 +183,7 @@ class Group:
         return until(condition, self.replicas, timeout_s)
 
     def find(self, replica: Any) -> Any:
-        """The replica of that name; one that is given is it already."""
+        """The replica of that name; a replica itself is returned unchanged."""
         if replica is None:
             raise ValueError("None is no replica. Nobody may lead for a moment: wait_until_ready() waits for a leader")
         if not isinstance(replica, str):
@@ -196,7 +195,7 @@ class Group:
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """One test has the replicas. They are as usual when it comes, and when it has gone, whatever it does."""
+        """Gives the replicas to one test. They are restored before and after it, whatever it does."""
         del test  # there is no other one in this process
         self.put_back()
         try:
@@ -205,7 +204,7 @@ class Group:
             self.put_back()
 
     def put_back(self) -> None:
-        """The usual members, all well and led by one. Where that cannot be had, a new group takes their places."""
+        """Restores the usual members, healthy and with a leader. If that fails, a new group takes their places."""
         try:
             self.mend()
             self._regain_members()
@@ -219,11 +218,11 @@ class Group:
         self._usual.append([replica.site for replica in self.replicas])
 
     def drop_members(self) -> None:
-        """Those before them are again."""
+        """Undoes `keep_members`."""
         self._usual.pop()
 
     def mend(self) -> None:
-        """All links and disks are well, all replicas run, and one leads."""
+        """Heals all links and disks, starts all replicas, and waits for a leader."""
         self.heal()
         for replica in self.replicas:
             set_delay(replica.data, 0)
@@ -257,17 +256,17 @@ class Group:
         self.start(*chosen)
 
     def pause(self, *replicas: Replica | str) -> None:
-        """They stand still (SIGSTOP), and nobody is told."""
+        """Stops them with SIGSTOP, without notice to anybody."""
         for replica in self._chosen("pause", replicas, alive=True):
             replica.signal(signal.SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
-        """They go on."""
+        """Continues them with SIGCONT."""
         for replica in self._chosen("resume", replicas, alive=True):
             replica.signal(signal.SIGCONT)
 
     def grow(self, n: int = 1) -> list[Any]:
-        """So many more, once they are members."""
+        """Adds `n` replicas, and returns them once they are members."""
         running = _addresses_of(self.replicas)
         added = [self._add(running) for _ in range(n)]
         self._note("add", added)
@@ -276,9 +275,9 @@ class Group:
         return added
 
     def replace(self, replica: Replica | str) -> Any:
-        """Another one, with an empty disk, takes the place of this one for good: at its address, if it has ended. One
-        that runs ends by itself once the other is a member, at another address, and the next one to come has its own.
-        So whoever has once known the addresses of all finds the group later, too.
+        """Replaces this replica for good by a new one with an empty disk, and returns that. If this one has ended, the
+        new one takes its address. If it runs, it ends by itself once the new one is a member at another address, and
+        its address is reused next. So a client that once knew all addresses still finds the group.
 
         Raises:
             NotHere: it is the only one, so nobody would find the group later.
@@ -313,7 +312,7 @@ class Group:
     # --- what happens to the links between them
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Replicas of different sides do not reach each other. Who is on no side reaches all."""
+        """Cuts the links between replicas of different sides. A replica that is on no side reaches all."""
         raise self._no_links()
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
@@ -321,7 +320,7 @@ class Group:
         raise self._no_links()
 
     def delay(self, seconds: float, jitter: float = 0.0, loss: float = 0.0) -> None:
-        """Each packet between any two takes so long, and up to `jitter` longer; that part of them is lost."""
+        """Delays each packet between replicas by `seconds` plus up to `jitter`, and drops the fraction `loss`."""
         raise self._no_links()
 
     def need_links(self) -> None:
@@ -329,7 +328,7 @@ class Group:
         raise self._no_links()
 
     def heal(self) -> None:
-        """All links are as they were, and who stood still goes on. Who has ended stays so."""
+        """Restores all links, and resumes paused replicas. Ended ones are not restarted."""
         self.deeds.append("heal")
         for replica in self.replicas:
             if replica.alive:

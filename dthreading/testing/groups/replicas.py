@@ -20,15 +20,15 @@ from dthreading.wire.project_root import is_installed
 __all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "surroundings"]
 
 READY_S: Final = 60.0
-"""For whatever must come at all: forty times what a start takes on an idle machine."""
+"""The timeout for anything that must happen: forty times what a start takes on an idle machine."""
 
 SOURCES: Final = Path(__file__).resolve().parents[3]
 """Where both packages are."""
 
 
 def surroundings() -> dict[str, str]:
-    """The environment of replicas: ours, and both packages in it also where nobody has installed them. Where somebody
-    has, all of that folder would come before the standard library.
+    """The environment of replicas: ours, plus PYTHONPATH for an uninstalled source tree. An installed one must not be
+    added, or all of site-packages would come before the standard library.
     """
     outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
     if is_installed(__file__):
@@ -52,7 +52,7 @@ class Site:
         return nullcontext()
 
     def command(self, *words: str) -> list[str]:
-        """What runs a program there, if it can be said in a line."""
+        """The command line that runs a program there."""
         return list(words)
 
     def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
@@ -151,7 +151,7 @@ class Replica:
         return self.process is not None and self.process.poll() is None
 
     def log(self) -> str:
-        """What it has logged so far, over all its starts, and who was there before it."""
+        """What it has logged over all its starts, including its predecessors at this site."""
         return self.log_file.read_text(encoding="utf-8", errors="replace") if self.log_file.exists() else ""
 
     def start(self, *, wait: bool = True) -> Self:
@@ -180,7 +180,7 @@ class Replica:
         return self
 
     def _keeping(self) -> list[str]:
-        """With whom it keeps the log, and where."""
+        """The options for its group and its storage."""
         terms = self.terms
         words = ["--join", self.joins] if self.joins else []
         words += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
@@ -218,7 +218,7 @@ class Replica:
         return self.end(signal.SIGTERM)
 
     def end(self, number: int) -> int:
-        """Such a signal, also where it stands still, and wait: the exit code."""
+        """Sends the signal, resuming the process if it is paused, and returns its exit code."""
         self.signal(number)
         self.signal(signal.SIGCONT)
         return self.wait()

@@ -229,7 +229,7 @@ def record(
 
 
 def recorded(here: ThisProcess, proxy: Shared, name: str) -> Shared:
-    """An object of a user's own class has one door that all its calls go through."""
+    """Records an object of a user's class, all of whose calls go through `_shared_call`."""
 
     def call(self: Shared, method: Method, values: list[Any], seconds: float | None = None) -> Any:
         answers: list[Any] = []

@@ -36,7 +36,7 @@ class Hosting:
         return None if due_ms is None else min(max(0.001, due_ms / 1000 - self._clock()), 3600)
 
     def applied(self, effects: Any) -> None:
-        """An entry was."""
+        """Takes the effects of an entry that was applied."""
         self._running.applied(effects)
 
     def go_on(self) -> None:

@@ -53,7 +53,7 @@ class LocalClient(Speaker):
         self._group = group
         self.label = label
         self._opening = threading.Lock()
-        """Whoever has it waits for the group."""
+        """Held while the session is being opened."""
         self._attaching = threading.RLock()
         """The group takes handles in their order alone. (A finalizer may come in between, in the same thread.)"""
         self._nonces = 0
@@ -164,9 +164,9 @@ class LocalClient(Speaker):
         """Whether what is on record of that session is this client's: all of them share the records of the process."""
         return session in self._sessions
 
-    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """As `runtime.Client.detach`."""
-        self._unused.append((target, leash))
+        self._unused.append((target, pin))
         self._let_go()
 
     def _let_go(self) -> None:
@@ -218,7 +218,7 @@ class LocalClient(Speaker):
         return present
 
     def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: CallPolicy) -> Answer:
-        """In the thread that applies, nobody could wait for a reply: it would come after the wait."""
+        """Sends without waiting. The applying thread cannot wait for a reply, which it would have to make itself."""
         present = self._present
         if not manner.silent or not present.id:
             raise GroupUnreachable(

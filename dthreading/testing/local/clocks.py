@@ -37,8 +37,8 @@ class Clock:
         return time.time() + self._ahead
 
     def advance(self, seconds: float) -> None:
-        """So much time passes at once, in which no process says a word: it loses its lease, if that is no longer, and
-        whoever waits with a timeout that is no longer has waited in vain.
+        """Moves the clock forward, with all processes silent meanwhile: leases and timeouts that are no longer than
+        that run out.
         """
         if seconds < 0:
             raise ValueError(f"time does not go back: {seconds}")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""As which process a thread speaks, where several share one: `with group.client("worker 2"): ...`."""
+"""Which simulated process a thread acts as, where several share a real one: `with group.client("worker 2"): ...`."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class CurrentClient:
 
     def __init__(self) -> None:
         self.everybody: list[Speaker] = []
-        """The first one speaks for all threads that are nobody else."""
+        """All clients. The first is that of every thread that has entered no other."""
         self.local = _ClientStack()
 
     def __getattr__(self, name: str) -> Any:
@@ -70,6 +70,6 @@ class CurrentClient:
         return getattr(turns[-1][0] if turns else self.everybody[0], name)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """A proxy is gone, and whose it was its finalizer does not know."""
+        """Detaches from all clients, since a proxy's finalizer does not know whose it was."""
         for speaker in self.everybody:
             speaker.detach(target, pin)

@@ -57,7 +57,7 @@ class LocalGroup:
         self._clients: dict[int, LocalClient] = {}
         self._hosting = Hosting(self.machine, self.clock.time, self._apply)
         self._opened: dict[bytes, int] = {}
-        # Finalizers put into it, too, in the middle of whatever this thread is doing: it is the one that bears that.
+        # A SimpleQueue, since finalizers put into it in the middle of any call, and only that kind is reentrant.
         self._commands: queue.SimpleQueue[tuple[int, bytes, Callable[[], None] | None] | None] = queue.SimpleQueue()
         self.stopping = False
         self._thread = threading.Thread(target=self._run, name="dthreading-local", daemon=True)

@@ -113,7 +113,7 @@ class SshGroup(Group):
             raise ValueError(f"{size} replicas need as many hosts, and there are {len(hosts)}")
         self._hosts = hosts
         self.doors: dict[str, str] = {}
-        """Where a worker finds the group's `Door`, by what has started it."""
+        """Where a worker finds the `GroupServer`, by what has started it."""
         self._holding: list[subprocess.Popen[Any]] = []
         super().__init__(size)
 

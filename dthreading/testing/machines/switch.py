@@ -92,7 +92,7 @@ class Switch:
         return {kind: f"/proc/{os.getpid()}/fd/{descriptor}" for kind, descriptor in namespaces.items()}
 
     def user(self) -> dict[str, Any]:
-        """Whoever is not root may make networks in a namespace where he has all rights: where that is."""
+        """Makes a user namespace, in which any user may make networks, and returns its path."""
         owner, group = os.geteuid(), os.getegid()
         self._unshare(CLONE_NEWUSER, "this user may make no namespace of users")
         for file, line in (("setgroups", "deny"), ("uid_map", f"{owner} {owner} 1"), ("gid_map", f"{group} {group} 1")):

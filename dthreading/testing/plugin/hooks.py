@@ -34,7 +34,7 @@ REPLICAS: Final = 3
 """Where only machines are asked for."""
 
 RESTARTS_EACH: Final = 4
-"""So often may a worker be replaced; one that cannot start would be for ever."""
+"""How often a worker may be replaced; one that cannot start would be replaced for ever."""
 
 RERUNS_PORT: Final = "sock_port"
 """Where pytest-rerunfailures tells a worker the port on which it listens, on the loopback of the starting process."""
@@ -53,7 +53,7 @@ class RerunBridge:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_configure(self, config: pytest.Config) -> None:
-        """Before that one connects."""
+        """Runs before pytest-rerunfailures connects."""
         told = getattr(config, "workerinput", {})
         if config.option.machines is not None and RERUNS_PORT in told:
             relay = Relay(socket.create_server(("127.0.0.1", 0)), RemoteGroup(told["dthreading"]["door"]).passage)
@@ -62,7 +62,7 @@ class RerunBridge:
 
 
 def _isolate(config: pytest.Config) -> Isolation:
-    """That of this process, which sees what is used from the first call of this on."""
+    """The `Isolation` of this process, which watches all use from the first call of this on."""
     if ISOLATION not in config.stash:
         config.stash[ISOLATION] = Isolation()
         config.add_cleanup(config.stash[ISOLATION].end)
@@ -111,7 +111,7 @@ class NoMachines:
         self._reason = reason
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Say so of each."""
+        """Skip every test, with the reason."""
         for item in items:
             item.add_marker(pytest.mark.skip(reason=SKIPPED + self._reason))
 

@@ -27,11 +27,11 @@ class Imports:
 
     def __init__(self) -> None:
         self.can_repeat = True
-        """Else what they have left exists once only."""
+        """False: their effects cannot be reproduced for each test."""
         self._calls: list[tuple[Proxy, str, tuple[Any, ...], CallPolicy]] = []
 
     def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
-        """That call was answered."""
+        """Records a call that was answered."""
         if proxy is None or policy is READ or proxy._proxy_kind in OWNED:
             return
         kind = proxy._proxy_kind
@@ -46,7 +46,7 @@ class Imports:
             self._calls.append((proxy, operation, arguments, policy))
 
     def repeat(self) -> None:
-        """Where the proxies point now."""
+        """Repeats the calls, in the namespace that the proxies point to now."""
         for proxy, *call in self._calls:
             if not proxy._proxy_settled:
                 proxy._proxy_settle()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each test of a process by itself: where its primitives live, and what it has left there when it has ended.
+"""Isolates the tests of a process: gives each its own namespace, and reports what it still holds when it ends.
 
-A program's locks are often made once, when its module is imported, and used by many tests. So whatever was used is made
-to begin anew when the next test comes, in that one's namespace.
+A program's locks are often made once, at import, and used by many tests. So every proxy that was used is reset when the
+next test comes, and attaches in that test's namespace.
 """
 
 # ruff: noqa: SLF001 - this is about the insides of proxies and of the process's client
@@ -41,7 +41,7 @@ from dthreading.wire.processes import find
 __all__ = ["Isolation"]
 
 SETTLED_S: Final = 1.0
-"""What still stands after so long is left: a release is known to some replicas a moment later than to others."""
+"""What is still held after this long counts as left behind: some replicas learn of a release a moment later."""
 
 OURS: Final = frozenset({"dthreading", "contextlib"})
 """The modules between a call and the line of the test that led to it."""
@@ -50,7 +50,7 @@ KEPT: Final = frozenset({"lease", "patience", "on_lost"})
 """The arguments of `configure` that mean the same in any group."""
 
 CERTIFICATES: Final = ("DTHREADING_TLS_CERT", "DTHREADING_TLS_KEY", "DTHREADING_TLS_CA")
-"""They are for the project's real group, and would be shown in place of the secret."""
+"""These are for the project's real group, and would be used in place of the test group's secret."""
 
 HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
 """What has to be given back. Who has called a user's object holds nothing."""
@@ -60,7 +60,7 @@ QUEUES: Final = kinds_of(Family.QUEUE)
 
 
 class _Abandoned(SystemExit):
-    """Ends a thread that its test has left behind. That was said of the test, and is no fault of the next one."""
+    """Ends a thread that its test has left behind. That test was blamed already, and the next one must not be."""
 
 
 class Isolation:
@@ -78,7 +78,7 @@ class Isolation:
         self._imports = Imports()
         self._importing = True
         self._furnished: set[str] = set()
-        """The namespaces in which that was done again."""
+        """The namespaces in which the imports' calls were repeated."""
         self._used: dict[int, weakref.ref[Proxy]] = {}
         self._lines: dict[str, tuple[str, Target]] = {}
         """Where each object was last asked for, and by what target, as KIND NAME."""
@@ -94,7 +94,7 @@ class Isolation:
         self._watch()
 
     def belong_to(self, environment: dict[str, str]) -> None:
-        """That says where the group is. The programs that tests start inherit it."""
+        """Sets the variables that locate the group. The programs that tests start inherit them."""
         self._environment = environment
         self.keep_settings()
 
@@ -103,7 +103,7 @@ class Isolation:
         self._kept = _variables(), {name: value for name, value in config._given.items() if name in KEPT}
 
     def end_imports(self) -> bool:
-        """The modules of the tests are imported. Whether each test can have to itself what that has left."""
+        """Called after collection. Returns whether the effects of the imports can be repeated for each test."""
         self._importing = False
         self._excepthook, threading.excepthook = threading.excepthook, self._thread_failed  # pytest has set its own
         self.keep_settings()
@@ -112,7 +112,7 @@ class Isolation:
         return self._imports.can_repeat and not self._told
 
     def enter(self, namespace: str) -> None:
-        """From here on all that is used lives there. What this process still has elsewhere is given back."""
+        """Switches to that namespace, after giving back what this process holds elsewhere."""
         if namespace == self.namespace:
             return
         self.leave()
@@ -137,7 +137,7 @@ class Isolation:
         self.calls = 0
 
     def settle(self, proxy: Proxy, namespace: str) -> None:
-        """That one lives elsewhere, for as long as this test goes on."""
+        """Binds that proxy to another namespace, for the rest of this test."""
         here = config.bind()
         config._bound = here._replace(namespace=namespace)
         try:
@@ -196,7 +196,7 @@ class Isolation:
         return list(left.values())
 
     def give_back(self) -> None:
-        """The next test has the same namespace, and shall not wait for those leftovers. What fixtures have stays."""
+        """Releases the leftovers, since the next test has the same namespace. What fixtures hold stays."""
         client = runtime.client()
         own = {left for left in self._blamed if left[0] == client.session}
         settings = config.current()
@@ -213,7 +213,7 @@ class Isolation:
             Event(name="the next test").is_set()  # unnamed objects are put back where a namespace has no session
 
     def excuse(self) -> None:
-        """What is held or waited for now is meant to be."""
+        """Accepts all present holds and waits, so that they are not reported as leftovers."""
         self._told.update(self._left())
 
     def _left(self) -> dict[tuple[int, str, str], str]:

@@ -39,7 +39,7 @@ class Parties:
             self._changed.notify_all()
 
     def leave(self, worker: str, how: str, failed: bool, met: int | None) -> None:
-        """So it has ended the test that it is in."""
+        """Records how the worker has ended its present test."""
         with self._changed:
             self._gone[self._at[worker]][worker] = Gone(worker, how, failed, met)
 
@@ -53,7 +53,7 @@ class Parties:
                 self._changed.notify_all()
 
     def gather(self, test: int) -> None:
-        """Until nobody is in an earlier one, where he might need the group, too."""
+        """Waits until no worker is in an earlier test, where it might need the group too."""
         with self._changed:
             self._changed.wait_for(lambda: all(at >= test for at, _ in self._at.values()))
 

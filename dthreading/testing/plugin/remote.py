@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group in the hands of other processes of the same test run: the workers of pytest-xdist, and forked tests.
+"""Gives other processes of the same test run control of the group: the workers of pytest-xdist, and forked tests.
 
 `GroupServer` is beside the group, in the process that has started it. `RemoteGroup` has the methods of `Group` anywhere
 else on this host, also in its network namespaces. Orders and answers are lines of JSON on a Unix socket.
@@ -34,11 +34,11 @@ ORDERS: Final = frozenset({
 OF_PARTIES: Final = frozenset({"come", "leave", "gather", "gone"})
 
 ERRORS: Final = {kind.__name__: kind for kind in (NotHere, TimeoutError, ValueError, AssertionError, TypeError)}
-"""What comes out of the other end as it is."""
+"""The errors that keep their class on the way back."""
 
 
 class GroupServer:
-    """Lets other processes at the group, and one test at a time at its replicas.
+    """Serves the group to other processes, and gives its replicas to one test at a time.
 
     Several workers may be in the same test, as with `--dist=each`: they have the group together.
     """
@@ -47,7 +47,7 @@ class GroupServer:
         self.path = group.directory / "door"
         self.parties = Parties()
         self.passage = 0
-        """A port of this host's loopback, which workers on other machines reach through this door."""
+        """A port of this host's loopback, which workers on other machines reach through this server."""
         self._group = group
         self._turn = threading.Condition()
         self._test = ""
@@ -115,7 +115,7 @@ class GroupServer:
         return getattr(self._group, order)(*arguments, **named)
 
     def _end(self, order: str, replicas: list[Replica | str], worker: str) -> Any:
-        """One worker may end all of them. Several that are in the same line mean no such thing."""
+        """Kills or stops replicas. Refuses if several workers, running the same line, would together end a majority."""
         chosen = {self._group.find(replica).name for replica in replicas or self._group.replicas}
         with self._turn:
             alive = {replica.name for replica in self._group.replicas if replica.alive}
@@ -178,7 +178,7 @@ class RemoteReplica:
 
 
 class RemoteGroup:
-    """See above. Each order has a connection to itself, so that no thread waits for what another has asked for."""
+    """The client of a `GroupServer`. Each order has a connection to itself, so that no thread waits for another's."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -223,7 +223,7 @@ class RemoteGroup:
                 self._say(stream, "done")  # answered when the group is as usual again
 
     def passage(self) -> socket.socket:
-        """A connection to the door's `passage`."""
+        """A connection to the server's `passage`."""
         connection = socket.socket(socket.AF_UNIX)
         try:
             connection.connect(self._path)

@@ -31,14 +31,14 @@ __all__ = ["Tests"]
 BARRIER: Final = "worker_barrier"
 
 BARRIER_S: Final = 120.0
-"""Whoever waits for longer at the workers' barrier waits for one that hangs."""
+"""The timeout of the workers' barrier; a longer wait means that a worker hangs."""
 
 IN_VAIN_S: Final = 2.0
-"""A test that has failed on another worker may wait for so long, and come to an end of its own."""
+"""How long a test may still wait after it has failed on another worker."""
 
 
 class Tests:
-    """See above.
+    """The hooks and fixtures of one process that runs tests.
 
     Args:
         config: pytest's.
@@ -89,7 +89,7 @@ class Tests:
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Its own place; the group in its hand, if it asks for that."""
+        """Enters the test's namespace, and takes control of the group if the test asks for it."""
         if self._pid != os.getpid():
             self._follow_fork()
         self._runs[item.nodeid] += 1
@@ -124,7 +124,7 @@ class Tests:
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Whether it has left anything behind. The next one finds none of that."""
+        """Fails the test if it has left holds or waits behind, and cleans up for the next one."""
         asked = getattr(getattr(item, "_request", None), "fixturenames", ())  # also by `getfixturevalue`
         left: list[str] = []
         try:
@@ -150,7 +150,7 @@ class Tests:
     def pytest_fixture_setup(
         self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
     ) -> Generator[None, Any, Any]:
-        """One that lives longer than a test may use the group, change it, or start programs that use it."""
+        """Watches fixtures of a wider scope, which may use the group, change it, or start programs that use it."""
         if fixturedef.argname == "dthreading_group":
             self._group_fixture = fixturedef
         if fixturedef.scope == "function" or fixturedef is self._group_fixture:

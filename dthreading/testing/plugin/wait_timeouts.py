@@ -51,7 +51,7 @@ class Waits:
 
     @contextlib.contextmanager
     def judged_by(self, judge: Callable[[Wait], Exception | None]) -> Iterator[None]:
-        """Meanwhile it is asked about each wait that lasts, again and again. The call raises what it returns."""
+        """While the body runs, `judge` is polled about each lasting wait. The waiting call raises what it returns."""
         if threading.current_thread() is not threading.main_thread():
             yield
             return

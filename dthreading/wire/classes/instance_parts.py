@@ -2,7 +2,8 @@
 """Instances of users' classes taken apart and put together, without running any of their methods.
 
 `pickle` calls a class's `__new__`, `__init__`, `__setitem__`, `__getattr__` and `__hash__` on a half-built instance. A
-class that was written for one process does not expect that: its state would come back changed, or not at all.
+class that was written for one process does not expect that: its state would come back changed, or not at all. Stored
+pickles refer to `begun` and `filled` by name, so those cannot be renamed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of an object of a user's own class is that class, run plainly.
 
-Each call happens wholly or not at all, and whoever waits goes on when his guard holds. What a class does by itself at
-some time (`@at`), and who waits on in another method (`then`), this does not know.
+Each call is atomic, and a waiting call goes on when its guard holds. `@at` methods and `then` are not modelled.
 """
 
 from __future__ import annotations
