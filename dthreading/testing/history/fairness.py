@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""First come, first served, as far as callers can tell: who had been told that it waits before another even asked.
+"""Checks first come, first served, as far as callers can tell: a call that was parked before another began must go
+first.
 
 Three signs that a later one went first, each beyond doubt:
 

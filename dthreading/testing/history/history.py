@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 VERSION: Final = 1
-"""Of the form in JSON."""
+"""The version of the JSON format."""
 
 
 class Undecided(Exception):
@@ -51,8 +51,8 @@ class History(Recording):
 
     Args:
         process: what this process is called in its own calls.
-        journal: a new file that has each call before it is made, and its end before the caller goes on. So it is whole
-            however the process ends: see `from_journal`.
+        journal: a new file to which each call is written before it is made, and its outcome before the caller goes on.
+            So it is complete however the process ends: see `from_journal`.
 
     """
 
@@ -82,12 +82,12 @@ class History(Recording):
         """Whether each object's calls have an order that explains every answer.
 
         Args:
-            settled: the program has ended, or nothing goes on in it: who still waits must have nothing to wait for no
-                longer. So a lost wake-up is found.
+            settled: the program has ended or is idle, so every call that still waits must be unable to go on. This
+                finds lost wake-ups.
             configurations_max: how long to search, for each object.
 
         Raises:
-            AssertionError: they have none. It shows the shortest beginning of the history that has none.
+            AssertionError: they have none. It shows the shortest prefix of the history that has none.
             Undecided: the search was given up.
 
         """
@@ -178,7 +178,8 @@ class History(Recording):
 
     @classmethod
     def from_journal(cls, path: str | os.PathLike[str]) -> History:
-        """What a process has recorded that is no more: its last session ends some time after its last word.
+        """The history in the journal of a process that has ended. Its last session ends at some time after its last
+        entry.
 
         Raises:
             ValueError: the file is no journal.

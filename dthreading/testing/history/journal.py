@@ -21,7 +21,7 @@ class Journal:
     """Where a `Recording` is written as it comes about.
 
     Raises:
-        FileExistsError: of another process, or another life of this one.
+        FileExistsError: the file belongs to another process, or an earlier run of this one.
 
     """
 
@@ -34,7 +34,7 @@ class Journal:
         self._write({"object": name, "is": [kind, *map(to_plain, arguments)]})
 
     def call(self, call: Call) -> None:
-        """So much is known of it now."""
+        """Writes what is known of the call now."""
         self._write(to_row(call))
 
     def forget(self, call: Call) -> None:
@@ -46,7 +46,7 @@ class Journal:
 
 
 def read_journal(path: str | os.PathLike[str]) -> tuple[str, dict[str, list[Any]], list[Call]]:
-    """Whose it is, the objects, and the calls. A last line that is cut off is left out.
+    """The journal's process, objects and calls. A truncated last line is left out.
 
     Raises:
         ValueError: it is no journal.

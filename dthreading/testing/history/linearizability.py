@@ -43,7 +43,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """One part of a call. It has its place in the order."""
+    """One part of a call, which takes effect atomically."""
 
     call: Call
     part: str
@@ -272,7 +272,7 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
 
 
 def _shortened(model: Model, calls: Sequence[Call], finding: Finding, most: int) -> Finding:
-    """The same of the shortest beginning that has no order.
+    """The finding for the shortest prefix that has no order.
 
     The search knew what calls under way at its end would answer later, and may have stopped sooner for that. What has
     no order has none whatever follows, so the shortest is found by halves.
@@ -294,7 +294,7 @@ def _shortened(model: Model, calls: Sequence[Call], finding: Finding, most: int)
 
 
 def beginning(calls: Sequence[Call], end: int) -> list[Call]:
-    """What had happened up to that position: calls that came back later are under way."""
+    """The prefix of the history up to that position: calls that came back later are open in it."""
     begun = [call for call in calls if call.called < end]
     return [
         replace(call, outcome=Outcome.OPEN, value=None, returned=None)

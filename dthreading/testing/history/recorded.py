@@ -111,7 +111,7 @@ class Call:
 
 
 def freeze(value: Any) -> Any:
-    """`value`, or something equal to its like alone that can stand in a set: items may be lists and dictionaries."""
+    """`value`, or a hashable stand-in for it: items may be lists and dictionaries."""
     match value:
         case list():
             return ("a list", *(freeze(element) for element in value))

@@ -83,7 +83,7 @@ class Recording:
         return call
 
     def forget(self, call: Call) -> None:
-        """It was none: the object was never asked."""
+        """Removes a call that never reached the object."""
         self.calls.remove(call)
         if self._journal is not None:
             self._journal.forget(call)
@@ -102,14 +102,14 @@ class Recording:
         call.parked = next(self._positions)
 
     def returned(self, call: Call, value: Any = None, at: float | None = None, *, session: str | None = None) -> None:
-        """It came back with `value`; of an acquire that may be the fence that it was granted. (`session`: in which, if
-        that is known, and it is not the present one.)
+        """Records that the call returned `value`; for an acquire that may be its fence. `session`: the session in which
+        it did, if that is known and not the present one.
         """
         call.value = value
         self._end(call, Outcome.RETURNED, at, session)
 
     def raised(self, call: Call, error: BaseException | str, at: float | None = None) -> None:
-        """It raised, what the object answers: RuntimeError, Empty, BrokenBarrierError, TasksLost ..."""
+        """Records an error that the object answered: RuntimeError, Empty, BrokenBarrierError, TasksLost ..."""
         call.value = error if type(error) is str else type(error).__name__
         self._end(call, Outcome.RAISED, at)
 

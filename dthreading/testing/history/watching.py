@@ -46,7 +46,7 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
 """By name, the parameters with their defaults: a call is recorded by position."""
 
 READS: Final = ("n_waiting", "broken", "parties", "unfinished_tasks", "is_shutdown", "maxsize")
-"""Attributes whose look is a call."""
+"""Attributes that are recorded as calls when they are read."""
 
 OF_THE_CALLER: Final = (TypeError, ValueError, OverflowError, AttributeError, NotImplementedError)
 """Errors in the arguments: the object was never asked. (But for those that the object itself answers.)"""
@@ -67,7 +67,7 @@ ANSWERED: Final = frozenset({("release", "ValueError"), ("task_done", "ValueErro
 
 
 class Watched:
-    """In front of a primitive: its methods, recorded. `watched` is the primitive itself, which a Condition needs."""
+    """Wraps a primitive, and records its methods. `watched` is the primitive itself, which a Condition needs."""
 
     _own: ClassVar = frozenset({"watched", "_here", "_name"})
 
@@ -156,7 +156,9 @@ class Watched:
         return record(target, name, (*given, *rest), lambda: method(*given, **named))
 
     def _record_ahead(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> None:
-        """Ours may return before the log has it. It ends with a look in the same session, which comes behind it."""
+        """Records a call that may return before the log has it. A read in the same session, ordered after it, marks its
+        end.
+        """
         here = self._here
         session = runtime.client().session if isinstance(self.watched, Proxy) else 0
         call = here.begin(target, operation, arguments)
@@ -191,7 +193,7 @@ class Watched:
 
 
 class WatchedSide(Watched):
-    """In front of a side of a ReadWriteLock, whose calls are the lock's and name the side last."""
+    """Wraps a side of a ReadWriteLock. Its calls are recorded as the lock's, with the side as their last argument."""
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> Any:
         """Recorded with all its arguments."""
