@@ -27,7 +27,7 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
-from dthreading.wire.platforms import IS_POSIX
+from dthreading.wire.platforms import IS_POSIX, SO_COOKIE
 from dthreading.wire.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
@@ -345,10 +345,36 @@ class _Handle:
         return True
 
 
+class _Cookie(Descriptor):
+    """Knows a socket by its cookie, since that is asked before each write. `fstat` costs more, and lets go of the
+    interpreter: a busy program would change threads there.
+
+    Raises:
+        OSError: this kernel has none.
+
+    """
+
+    __slots__ = ("_cookie", "_socket")
+
+    def __init__(self, made: socket.socket) -> None:
+        super().__init__(made.fileno())
+        self._socket = made
+        self._cookie = made.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8)
+
+    def is_ours(self) -> bool:
+        try:
+            return self._socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8) == self._cookie
+        except OSError:
+            return False
+
+
 def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
     """A socket where a program's own files do not come (see `os_calls`), and what closes it."""
     made = socket.socket(family, socket.SOCK_STREAM)
     if not IS_POSIX:
         return made, _Handle(made)
     made = socket.socket(family, socket.SOCK_STREAM, fileno=raised(made.detach()))
+    if SO_COOKIE:
+        with contextlib.suppress(OSError):
+            return made, _Cookie(made)
     return made, Descriptor(made.fileno())

@@ -20,6 +20,7 @@ __all__ = [
     "POLLNVAL",
     "POLLOUT",
     "SLEEPLESS_CLOCK",
+    "SO_COOKIE",
     "SO_NOSIGPIPE",
     "duplicate",
 ]
@@ -38,6 +39,10 @@ use. Windows has neither, and its `time.monotonic` goes on.
 POLLIN: int = getattr(select, "POLLIN", 1)
 POLLOUT: int = getattr(select, "POLLOUT", 4)
 POLLNVAL: int = getattr(select, "POLLNVAL", 32)
+
+SO_COOKIE = 57 if IS_LINUX and os.uname().machine in {"x86_64", "aarch64"} else 0
+"""The option that tells a number which Linux gives to no other socket. Python has no name for it, and some other
+processors have it under another."""
 
 SO_NOSIGPIPE = 0x1022 if sys.platform == "darwin" else 0
 """The option of a socket that does on macOS what MSG_NOSIGNAL does on Linux. Python has no name for it."""

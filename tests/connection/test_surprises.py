@@ -172,9 +172,13 @@ def test_a_program_that_closes_all_it_does_not_know_keeps_its_session(fake: Fake
     assert fake.state.next_session == 101, "one session"
 
 
+@pytest.mark.parametrize("cookie", ["link.SO_COOKIE", 9999], ids=["this kernel", "one without cookies"])
 @pytest.mark.parametrize("sort", ["file", "socket"])
-def test_a_number_that_is_another_file_by_now_is_left_alone(run: Any, sort: str) -> None:
-    program = run(f"""{NEIGHBOURS}
+def test_a_number_that_is_another_file_by_now_is_left_alone(run: Any, sort: str, cookie: object) -> None:
+    program = run(f"""
+        from dthreading.connection import link
+        link.SO_COOKIE = {cookie}
+        {NEIGHBOURS}
         files, pairs = [], []
         for number in ours:
             if not os.path.exists(f"/proc/self/fd/{{number}}"):
