@@ -87,9 +87,6 @@ _allocate_lock = _thread.allocate_lock
 class Client:
     """One process's connection to one group. `runtime.client()` gives it; nothing is opened before the first call."""
 
-    _burst = 0
-    _burst_until = 0.0
-
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         self.settings = settings
         self.closed = False
@@ -97,7 +94,9 @@ class Client:
         self._clock = _clock_for(settings)
         self._service = Service(settings, _label(), self._clock, threaded=threaded)
         self._inner: Client | None = None
-        """For calls made inside the service thread while it is at work: see `_inside`."""
+        """For calls made inside the service thread while it is at work: see `_stand_in`."""
+        self._burst = 0
+        self._burst_until = 0.0
 
     def call(
         self,
@@ -151,9 +150,7 @@ class Client:
                 service.take_over()
             wake = _allocate_lock()
             wake.acquire()
-            call = PendingCall(target, operation, arguments, policy, others, tell=timeout is not None, wake=wake)
-            if within:
-                call.within = within
+            call = PendingCall(target, operation, arguments, policy, others, timeout is not None, wake, within)
             try:
                 self._begin(call)
                 if begun is not None:
@@ -181,8 +178,7 @@ class Client:
 
     def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
         """As `call`, for what has nothing to answer: does not wait. False: nothing was said, and it is to be asked."""
-        call = PendingCall(target, operation, arguments, policy)
-        call.within = within
+        call = PendingCall(target, operation, arguments, policy, within=within)
         return not self.closed and one_way_calls.say(self._service, call)
 
     def holds_are_valid(self, session: int) -> bool:
@@ -604,8 +600,7 @@ class Client:
     def _begin_in_turn(self, question: Question, wake: Any, former: PendingCall | None = None) -> PendingCall:
         if self.closed:
             raise GroupUnreachable(CLOSED)
-        call = PendingCall(*question[:5], wake=wake)
-        call.within = question.within
+        call = PendingCall(*question[:5], wake=wake, within=question.within)
         call.turn = next(turns)
         now = self._clock()
         if not call.policy.parks:

@@ -24,6 +24,8 @@ class CallSlots:
 
     def __init__(self) -> None:
         self._all: dict[int, CallSlot] = {}
+        self.get = self._all.get
+        """The call slot of that number, if there is one."""
         self.free: deque[CallSlot] = deque()
         """Call slots that are nobody's: to give one back is to append it, which is one step."""
         self.unwaited: dict[PendingCall, bool] = {}
@@ -56,21 +58,11 @@ class CallSlots:
             return False
         return True
 
-    def get(self, index: int) -> CallSlot | None:
-        """The call slot of that number, if there is one."""
-        return self._all.get(index)
-
     def hear_of_undo(self, call_slot: CallSlot, reply: Reply) -> None:
         """`reply` may say that the undo there is done: then the call slot is free."""
         if call_slot.undo is not None and call_slot.undo.undone_by(reply):
             call_slot.undo = None
             self.free.append(call_slot)
-
-    def left_call(self, index: int) -> PendingCall | None:
-        """The call there that nobody waits for, if there is one."""
-        call_slot = self._all.get(index)
-        call = None if call_slot is None else call_slot.pending
-        return call if call is not None and call.unwaited else None
 
     def taken(self) -> tuple[tuple[int, int], ...]:
         """(call slot, number) of each last answer that carried something which its caller has."""

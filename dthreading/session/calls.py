@@ -147,47 +147,14 @@ class Carrier(Protocol):
 class PendingCall:
     """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking` and `read_until` are the
     runtime's, and so are `is_long` and `is_deadlocked`; nothing here looks at them.
-
-    What a call begins with stands in the class: to fill so many slots would be a twentieth of what a call costs.
     """
 
-    reading: Any = None
-    taking = False
-    read_until = 0.0
-    is_long = is_deadlocked = False
-    session: Carrier | None = None
-    call_slot: "CallSlot | None" = None
-    number = 0
-    frame = b""
-    sent = False
-    """It may have left this process. Never False again."""
-    noted = False
-    """There was no connection when it began, and its caller does not wait for an answer."""
-    abandoned = False
-    """Its caller has gone."""
-    unwaited = False
-    """Nobody waits for its end: whoever settles it gives its call slot back."""
-    turn = 0
-    """Its caller may go on to others before it is chosen: they come in the order of these numbers."""
-    unconfirmed: "PendingCall | None" = None
-    """It was answered early. This copy of it has its call slot until the log has answered, too."""
-    is_copy = False
-    due = 0.0
-    """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
-    withdrawn = False
-    """Its caller waits for the verdict only."""
-    finished = False
-    """Its caller has the answer, and the call slot is free."""
-    parked_at: float | None = None
-    settled = False
-    """Set last: one of the four below says how."""
-    status = _NONE
-    value: Any = None
-    lost = False
-    within = 0
-    """The session that gave what it builds on: it is asked in no other."""
-    error: Exception | None = None
-    """It could not be sent at all."""
+    __slots__ = (
+        "abandoned", "arguments", "call_slot", "due", "error", "finished", "frame", "is_copy", "is_deadlocked",
+        "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy", "read_until", "reading",
+        "sent", "session", "settled", "status", "taking", "target", "tell", "turn", "unconfirmed", "unwaited", "value",
+        "wake", "withdrawn", "within",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -196,9 +163,9 @@ class PendingCall:
         arguments: tuple[Any, ...],
         policy: CallPolicy,
         others: tuple[Target, ...] = (),
-        *,
         tell: bool = False,
         wake: Any = None,
+        within: int = 0,
     ) -> None:
         self.target = target
         self.operation = operation
@@ -207,6 +174,43 @@ class PendingCall:
         self.others = others
         self.tell = tell
         self.wake = wake
+        self.reading: Any = None
+        self.taking = False
+        self.read_until = 0.0
+        self.is_long = self.is_deadlocked = False
+        self.session: Carrier | None = None
+        self.call_slot: CallSlot | None = None
+        self.number = 0
+        self.frame = b""
+        self.sent = False
+        """It may have left this process. Never False again."""
+        self.noted = False
+        """There was no connection when it began, and its caller does not wait for an answer."""
+        self.abandoned = False
+        """Its caller has gone."""
+        self.unwaited = False
+        """Nobody waits for its end: whoever settles it gives its call slot back."""
+        self.turn = 0
+        """Its caller may go on to others before it is chosen: they come in the order of these numbers."""
+        self.unconfirmed: PendingCall | None = None
+        """It was answered early. This copy of it has its call slot until the log has answered, too."""
+        self.is_copy = False
+        self.due = 0.0
+        """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
+        self.withdrawn = False
+        """Its caller waits for the verdict only."""
+        self.finished = False
+        """Its caller has the answer, and the call slot is free."""
+        self.parked_at: float | None = None
+        self.settled = False
+        """Set last: one of the four below says how."""
+        self.status = _NONE
+        self.value: Any = None
+        self.lost = False
+        self.within = within
+        """The session that gave what it builds on: it is asked in no other."""
+        self.error: Exception | None = None
+        """It could not be sent at all."""
 
     def heard(self, status: int, value: Any, now: float) -> None:
         """A replica's word about it."""

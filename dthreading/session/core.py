@@ -141,20 +141,22 @@ class ClientSession:
         return True
 
     def answered(self, call: PendingCall, reply: wire.Reply, now: float) -> bool:
-        """The call's own thread has read this: takes it, as `step` does. False: it is for `step`."""
-        call_slot = call.call_slot
-        if call_slot is None or reply.number != call.number or reply.call_slot != call_slot.index or call.settled:
-            unwaited = self._call_slots.left_call(reply.call_slot)
-            # An error is for `step`, too, which tells of it.
-            if unwaited is None or unwaited is call or reply.status or not self.answered(unwaited, reply, now):
-                return False
-            self._settle(unwaited)
-            return True
-        if self._unproved and not self._unproved.keys().isdisjoint((call.target, *call.others)):
+        """The call's own thread has read this: takes it, as `step` does, if it is about that call or the good end of
+        one that nobody waits for. False: it is for `step`.
+        """
+        call_slot = self._call_slots.get(reply.call_slot)
+        meant = None if call_slot is None else call_slot.pending
+        if meant is None or meant.number != reply.number:
+            return False
+        if meant is not call and not (meant.unwaited and reply.status == _OK):
+            return False
+        if self._unproved and not self._unproved.keys().isdisjoint((meant.target, *meant.others)):
             return False
         if not self.runs(now) or not is_sound(reply):
             return False
-        self._hear(call, reply, now)
+        self._hear(meant, reply, now)
+        if meant is not call:
+            self._settle(meant)
         return True
 
     def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:

@@ -137,7 +137,7 @@ def test_other_threads_go_on_while_one_is_interrupted(fake: Fake, client: Client
     for thread in threads:
         thread.start()
     try:
-        for step in range(1, 80):
+        for step in range(1, 110):
             interrupted_at(step, lambda: client.call(lock, "echo", (0,), TRY_ACQUIRE), FILES)
         before = len(echoed)
         until(lambda: len(echoed) > before + 20)
