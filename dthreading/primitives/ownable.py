@@ -155,10 +155,7 @@ class Ownable(Keepable):
         answer: Answer | None = None
         hold: Hold | None = None
         try:
-            if begun is None:
-                answer = self._ask("acquire", arguments, policy, seconds, within=within)
-            else:
-                answer = runtime.client().call(self._proxy_target, "acquire", arguments, policy, seconds, begun=begun)
+            answer = self._ask("acquire", arguments, policy, seconds, within=within, begun=begun)
             if answer.value is False:
                 return False
             hold = self._hold_in(answer)

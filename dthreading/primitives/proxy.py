@@ -172,11 +172,13 @@ class Proxy:
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
         within: int = 0,
+        begun: Callable[[], object] | None = None,
     ) -> Answer:
         if not self._proxy_settled:
             self._proxy_settle()
+        target = self._proxy_target
         return runtime.client().call(
-            self._proxy_target, operation, arguments, policy, timeout, others=others, kept=kept, within=within
+            target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
         )
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:

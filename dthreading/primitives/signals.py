@@ -95,10 +95,7 @@ class Semaphore(Taking, Keepable):
         seconds = None if timeout < 0 else timeout
         answer = _NOT_YET
         try:
-            if begun is None:
-                answer = self._ask("acquire", arguments, policy, seconds)
-            else:
-                answer = runtime.client().call(self._proxy_target, "acquire", arguments, policy, seconds, begun=begun)
+            answer = self._ask("acquire", arguments, policy, seconds, begun=begun)
             if answer.value is True:
                 self._proxy_taken.note(answer.session)
                 self._acquired_in = generation()

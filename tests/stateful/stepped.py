@@ -111,7 +111,9 @@ class SteppedClient:
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
         within: int = 0,
+        begun: None = None,
     ) -> Answer:
+        assert begun is None, "no lock is kept here"
         assert within in {0, self.session}, "no session ends here"
         call = self._begin(PendingCall(target, operation, arguments, policy, others, tell=timeout is not None))
         return self._end(call, timeout if policy.parks else None, kept)

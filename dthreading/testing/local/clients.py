@@ -77,6 +77,7 @@ class LocalClient(Speaker):
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
         within: int = 0,
+        begun: None = None,  # noqa: ARG002 - of kept locks, and none is kept here
     ) -> Answer:
         """As `runtime.Client.call`."""
         if self._group.is_here():
