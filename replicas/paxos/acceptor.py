@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from replicas.paxos.log import Log
-from replicas.paxos.types import AcceptedEntry, ChosenTo, Durable, Promised, Record
+from replicas.paxos.types import ChosenTo, Durable, Promised, Record
 from replicas.paxos.values import Ballot, Entry
 
 _NONE_WRITTEN: Final = 1 << 62
@@ -46,15 +46,15 @@ class Acceptor:
         self.promised = ballot
         self.unsealed.append(Promised(ballot))
 
-    def write(self, entry: Entry) -> None:
-        """Accept `entry`, or learn that it is chosen; in either case whatever this disk once held there matters no
-        more.
+    def write(self, *entries: Entry) -> None:
+        """Accept these entries, the lowest slot first, or learn that they are chosen; in either case whatever this disk
+        once held there matters no more.
         """
-        self.log.put(entry)
-        self.unsealed.append(AcceptedEntry(entry))
-        self._lowest = min(self._lowest, entry.slot)
+        self.log.put(*entries)
+        self.unsealed += entries
+        self._lowest = min(self._lowest, entries[0].slot)
         if self.doubtful:
-            self.doubtful.discard(entry.slot)
+            self.doubtful.difference_update(entry.slot for entry in entries)
 
     @property
     def durable(self) -> int:

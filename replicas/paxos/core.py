@@ -201,10 +201,7 @@ class Paxos:
         leadership = self._leadership
         if leadership is None or self._transferring or leadership.barrier or not self.ready:
             return None
-        slot = None
-        while values and leadership.has_room(values[0]):
-            slot = leadership.propose(_COMMAND, values.popleft())
-        return slot
+        return leadership.propose_commands(values)
 
     def reconfigure(self, configuration: Configuration) -> int | None:
         """Propose the configuration of the next epoch; None as propose(), or while another change is in flight."""

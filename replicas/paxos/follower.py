@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from itertools import count, repeat
+
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot, Entry
@@ -54,14 +56,14 @@ class Following:
             return  # something before them got lost; our answer to the next heartbeat tells
         if known:
             self._check_known(message, min(known, len(values)))
-        for index in range(known, len(values)):
-            slot = self.received = first + index
-            acceptor.write(Entry(slot, ballot, kinds[index], values[index]))
+        if known < len(values):
+            acceptor.write(*map(Entry, count(received + 1), repeat(ballot), kinds[known:], values[known:]))
+            self.received = first + len(values) - 1
             self.ack_due = True
 
-    def _check_known(self, message: Accept, count: int) -> None:
+    def _check_known(self, message: Accept, known: int) -> None:
         log = self._acceptor.log
-        for index in range(max(0, log.first - message.first), count):
+        for index in range(max(0, log.first - message.first), known):
             entry = log.get(message.first + index)
             assert entry.value == message.values[index], f"slot {entry.slot} has two values"
 

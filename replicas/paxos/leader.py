@@ -21,7 +21,9 @@ from replicas.paxos.limits import (
     WINDOW_ENTRIES,
 )
 from replicas.paxos.messages import Accept, Accepted, PeerMessage, Truncated
-from replicas.paxos.values import Configuration, Entry
+from replicas.paxos.values import Configuration, Entry, EntryKind
+
+_COMMAND: Final = int(EntryKind.COMMAND)
 
 _acked: Final = attrgetter("acked")
 _kind: Final = attrgetter("kind")
@@ -73,14 +75,27 @@ class Leadership:
 
     def propose(self, kind: int, value: bytes) -> int:
         """Accept our own proposal in the next slot; flush() carries it to the others."""
+        self._acceptor.write(self._next_entry(kind, value))
+        return self.last
+
+    def propose_commands(self, values: deque[bytes]) -> int | None:
+        """The same of as many as there is room for, which are taken out. The last one's slot, if there was one."""
+        entries = []
+        while values and self.has_room(values[0]):
+            entries.append(self._next_entry(_COMMAND, values.popleft()))
+        if not entries:
+            return None
+        self._acceptor.write(*entries)
+        return self.last
+
+    def _next_entry(self, kind: int, value: bytes) -> Entry:
         assert not self.barrier, "nothing is proposed past an unchosen configuration entry"
-        slot = self.last = self.last + 1
+        self.last += 1
         self.due = True
-        self._acceptor.write(Entry(slot, self.ballot, kind, value))
         size = len(value) + ENTRY_OVERHEAD_BYTES
         self._window.append(size)
         self._window_bytes += size
-        return slot
+        return Entry(self.last, self.ballot, kind, value)
 
     def has_room(self, value: bytes) -> bool:
         """Whether one more proposal may be under way. What our own disk has not written counts as under way."""

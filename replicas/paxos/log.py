@@ -37,16 +37,19 @@ class Log:
         self._before = chain
         self._chains: list[int] = []
         self._entries: list[Entry] = []
-        for entry in entries:
-            self.put(entry)
+        self.put(*entries)
 
-    def put(self, entry: Entry) -> None:
-        """`entry` stands in its slot now, over whatever stood there, as long as nothing that must not change does."""
+    def put(self, *entries: Entry) -> None:
+        """Each stands in its slot now, over whatever stood there, as long as nothing that must not change does."""
+        for entry in entries:
+            if entry.slot == self.last + 1:
+                self._entries.append(entry)
+                self.last += 1
+            else:
+                self._overwrite(entry)
+
+    def _overwrite(self, entry: Entry) -> None:
         slot = entry.slot
-        if slot == self.last + 1:
-            self._entries.append(entry)
-            self.last = slot
-            return
         assert self.first <= slot, f"slot {slot} is in the snapshot already"
         assert slot <= self.last, f"slot {slot} would leave a gap after {self.last}"
         old = self._entries[slot - self.first]

@@ -16,7 +16,6 @@ from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, Entry
 
 __all__ = [
     "NO_BALLOT",
-    "AcceptedEntry",
     "Ballot",
     "ChosenTo",
     "Configuration",
@@ -41,12 +40,6 @@ class Promised(NamedTuple):
     ballot: Ballot
 
 
-class AcceptedEntry(NamedTuple):
-    """`entry` stands in its slot, over whatever stood there."""
-
-    entry: Entry
-
-
 class ChosenTo(NamedTuple):
     """Every slot up to this one holds its chosen value in what was written before.
 
@@ -56,7 +49,8 @@ class ChosenTo(NamedTuple):
     slot: int
 
 
-Record: TypeAlias = Promised | AcceptedEntry | ChosenTo
+Record: TypeAlias = Promised | Entry | ChosenTo
+"""An entry stands in its slot, over whatever stood there."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable
 
-from replicas.paxos.types import AcceptedEntry, Ballot, ChosenTo, Promised, Record
+from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised, Record
 from replicas.storage import batches
 from replicas.storage.files import SECTOR, Disk, Fuse
 from replicas.storage.records import encode_entry
@@ -64,13 +64,12 @@ class WriteAheadLog:
     def _gather(self, records: Iterable[Record]) -> None:
         pending, last = self._pending, self._last
         for record in records:
-            if type(record) is AcceptedEntry:
-                (entry,) = record
-                slot = entry.slot
+            if type(record) is Entry:
+                slot = record.slot
                 assert 0 < slot <= last + 1, f"slot {slot} would leave a gap after {last}"
                 if slot > last:
                     self._last = last = slot
-                pending[slot] = encode_entry(entry)
+                pending[slot] = encode_entry(record)
             elif type(record) is ChosenTo:
                 # Nobody waits for this one, so it rides in the next batch's header and makes none by itself.
                 self._chosen = max(self._chosen, record.slot)

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replicas.paxos.acceptor import Acceptor
-from replicas.paxos.types import AcceptedEntry, Durable, Promised
+from replicas.paxos.types import Durable, Promised
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry, EntryKind
 from tests.histories import histories
 
@@ -45,7 +45,7 @@ class Disk:
     def seal(self) -> None:
         """The shell takes what there is."""
         records, number = self.acceptor.seal(0)
-        told = {record.entry.slot: record.entry for record in records if isinstance(record, AcceptedEntry)}
+        told = {record.slot: record for record in records if isinstance(record, Entry)}
         assert told == self.written, "each record is handed out, once"
         assert bool(number) == bool(records)
         promises = [record.ballot for record in records if isinstance(record, Promised)]

@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos import leader as leader_module
 from replicas.paxos import log
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, PreVote, PreVoteGranted, Promise, Refuse, Truncated
-from replicas.paxos.types import AcceptedEntry, Ballot, ChosenTo, Durable, Role
+from replicas.paxos.types import Ballot, ChosenTo, Durable, Role
 from replicas.paxos.values import EntryKind
 from tests.paxos.bench import COMMAND, Bench, accept, core, entry, only, settle
 
@@ -18,7 +18,7 @@ def test_an_acknowledgement_leaves_only_when_the_entries_are_on_disk() -> None:
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
     output = paxos.take()
-    assert AcceptedEntry(entry(1, (1, 2), b"a")) in output.persist
+    assert entry(1, (1, 2), b"a") in output.persist
     assert only(output.send_after_sync, Accepted) == [Accepted(Ballot(1, 2), 1, 1, 0)]
     assert not only(output.send_now, Accepted)
 

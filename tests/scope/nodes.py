@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from replicas.paxos import messages
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Prepare, Promise
-from replicas.paxos.types import NO_BALLOT, AcceptedEntry, Ballot, ChosenTo, Entry, EntryKind, Promised
+from replicas.paxos.types import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised
 from replicas.paxos.values import decode_ballot
 
 Vote = tuple[int, Ballot, int, bytes]
@@ -80,7 +80,7 @@ class Node:
             case Promised(ballot=ballot):
                 assert ballot > self.promised, "a promise on the disk decreased"
                 self.promised = ballot
-            case AcceptedEntry(entry=entry):
+            case Entry() as entry:
                 assert entry.ballot <= self.promised, "an entry is durable under a ballot that is not promised"
                 self.entries[entry.slot] = entry
                 self.votes.add(tuple(entry))

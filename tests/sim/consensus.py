@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Prepare, Promise, Refuse
 from replicas.paxos.messages import Accepted as AcceptedMessage
-from replicas.paxos.types import NO_BALLOT, AcceptedEntry, Ballot, Configuration, Entry, Output, Role, Timing
+from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, Output, Role, Timing
 from tests.sim.checker import Agreement
 from tests.sim.records import RecordDisk, Snapshot
 from tests.sim.soundness import consensus_is_sound, nothing_above_is_lost
@@ -108,7 +108,7 @@ class ConsensusProgram:
     def write(self, records: list[Any]) -> None:
         self._agreement.evidence.written(self.replica, records)
         self.disk.write(records)
-        slots = [record.entry.slot for record in records if type(record) is AcceptedEntry]
+        slots = [record.slot for record in records if type(record) is Entry]
         self._writing.append(min(slots, default=1 << 62))
 
     def sync(self, batches: int) -> None:

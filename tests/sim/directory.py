@@ -13,7 +13,6 @@ import random
 from typing import Final
 
 from replicas.paxos.types import (
-    AcceptedEntry,
     Ballot,
     ChosenTo,
     Configuration,
@@ -137,7 +136,7 @@ class Directory:
         for slot in range(first, first + count):
             size = random.Random(f"{slot}").choice(SIZES)
             value = b"%d.%d " % (slot, _count(self._promised)) + bytes([luck.randint(1, 255)]) * size
-            records.append(AcceptedEntry(Entry(slot, self._promised, EntryKind.COMMAND, value)))
+            records.append(Entry(slot, self._promised, EntryKind.COMMAND, value))
         if luck.random() < 0.5:
             self._chosen = max(self._chosen, first + count - 1 - luck.randint(0, 3))
             records.append(ChosenTo(self._chosen))

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from replicas.paxos import limits
 from replicas.paxos.messages import Accept, Accepted, Chosen, Prepare, PreVoteGranted, Promise, Refuse
-from replicas.paxos.types import NO_BALLOT, AcceptedEntry, Ballot, Configuration, Entry
+from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry
 from tests.sim.records import RecordDisk
 
 
@@ -80,10 +80,9 @@ class Evidence:
         """It has handed these to its disk."""
         promised = self._promised[replica]
         for record in records:
-            if type(record) is AcceptedEntry:
-                entry = record.entry
-                assert entry.ballot >= promised, f"{replica} accepts at {entry.ballot}, below its promise {promised}"
-                self._accepts(replica, entry)
+            if type(record) is Entry:
+                assert record.ballot >= promised, f"{replica} accepts at {record.ballot}, below its promise {promised}"
+                self._accepts(replica, record)
             elif hasattr(record, "ballot"):
                 promised = self._promised[replica] = record.ballot
 

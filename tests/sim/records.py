@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from replicas.paxos.types import (
     NO_BALLOT,
-    AcceptedEntry,
     Ballot,
     ChosenTo,
     Configuration,
@@ -54,7 +53,7 @@ class RecordDisk:
 
     def sync(self, batches: int) -> None:
         for records in self._unsynced[:batches]:
-            overwritten = {r.entry.slot: self._entries.get(r.entry.slot) for r in records if type(r) is AcceptedEntry}
+            overwritten = {r.slot: self._entries.get(r.slot) for r in records if type(r) is Entry}
             for record in records:
                 self._apply(record)
             self._last = (records, overwritten)
@@ -66,7 +65,7 @@ class RecordDisk:
                 assert ballot > self._recorded, "a promise decreased"
                 self._recorded = ballot
                 self._promised = max(self._promised, ballot)
-            case AcceptedEntry(entry=entry):
+            case Entry() as entry:
                 self._entries[entry.slot] = entry
                 self._doubtful.discard(entry.slot)
                 self._kept(entry)
@@ -88,8 +87,8 @@ class RecordDisk:
     def _doubt(self) -> None:
         records, overwritten = self._last
         for record in records:
-            if type(record) is AcceptedEntry and self._entries.get(record.entry.slot) == record.entry:
-                slot = record.entry.slot
+            if type(record) is Entry and self._entries.get(record.slot) == record:
+                slot = record.slot
                 self._doubtful.add(slot)
                 old = overwritten[slot]
                 if old is None:

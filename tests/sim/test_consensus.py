@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
-from replicas.paxos.types import AcceptedEntry, Ballot, Configuration, Entry, EntryKind, Member
+from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member
 from replicas.paxos.types import Promised as PromisedRecord
 from tests.sim import replay
 from tests.sim.checker import Agreement
@@ -127,7 +127,7 @@ class Scene:
     def accept(self, member: int, ballot: Ballot, slot: int, value: bytes, *, sync: bool = True) -> Entry:
         """That replica has promised, and accepted, and perhaps it is safe."""
         entry = Entry(slot, ballot, EntryKind.COMMAND, value)
-        records: list[PromisedRecord | AcceptedEntry] = [AcceptedEntry(entry)]
+        records: list[PromisedRecord | Entry] = [entry]
         if self.evidence._promised[member] < ballot:
             records.insert(0, PromisedRecord(ballot))
         self.evidence.written(member, records)

@@ -11,7 +11,7 @@ import pytest
 
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.paxos.types import AcceptedEntry, Ballot, Configuration, Entry, EntryKind, Member
+from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member
 from replicas.paxos.values import encode_ballot, encode_configuration
 from tests.sim import mishaps
 from tests.sim.checkers.members import MembersWatch
@@ -113,8 +113,8 @@ class _Log:
         self.slot += 1
         entry = Entry(self.slot, Ballot(1, 1), int(kind), value)
         for disk in disks:
-            self.watch.kept[disk].wrote([AcceptedEntry(entry)])
-            self.watch.kept[disk].synced([AcceptedEntry(entry)])
+            self.watch.kept[disk].wrote([entry])
+            self.watch.kept[disk].synced([entry])
         self.machine.apply(entry)
         self.watch.members.witnessed(self.machine, entry)
 

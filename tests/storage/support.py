@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from replicas.paxos.types import (
     NO_BALLOT,
-    AcceptedEntry,
     Ballot,
     ChosenTo,
     Configuration,
@@ -30,12 +29,8 @@ INCARNATION = bytes(range(16))
 CONFIGURATION = Configuration("cluster", 1, (Member(1, "a:1", INCARNATION), Member(2, "b:2", b"i" * 16)), b"settings")
 
 
-def entry(slot: int, value: bytes = b"value", ballot: Ballot = Ballot(1, 1), kind: int = 1) -> Entry:
+def accepted(slot: int, value: bytes = b"value", ballot: Ballot = Ballot(1, 1), kind: int = 1) -> Entry:
     return Entry(slot, ballot, kind, value)
-
-
-def accepted(slot: int, value: bytes = b"value", ballot: Ballot = Ballot(1, 1)) -> AcceptedEntry:
-    return AcceptedEntry(entry(slot, value, ballot))
 
 
 def header(slot: int, chain: int = 0x1234) -> SnapshotHeader:
@@ -99,7 +94,7 @@ class Model:
                     pass
                 case ChosenTo(slot=chosen):
                     pass
-                case AcceptedEntry(entry=told):
+                case Entry() as told:
                     if told.slot > self.floor:
                         entries[told.slot] = told
         return replace(self, promised=promised, chosen=chosen, entries=entries)
@@ -183,7 +178,7 @@ class Run:
         slot = model.last + 1
         if model.entries and luck.random() < 0.2:
             slot = luck.randint(min(model.entries), model.last)
-        return AcceptedEntry(Entry(slot, model.promised, luck.randint(0, 3), self._bytes()))
+        return Entry(slot, model.promised, luck.randint(0, 3), self._bytes())
 
     def _bytes(self) -> bytes:
         return self.luck.randbytes(self.luck.choice((0, 10, 10, 100, 100, 700, 3000)))

@@ -35,7 +35,7 @@ def check(world: SimulatedDisk, run: Run) -> View:
     storage.sync()
     world.crash()
     again = view_of(open_storage(world))
-    assert again == view._replace(promised=Ballot(1000, 1), entries=(*view.entries, more[0].entry))
+    assert again == view._replace(promised=Ballot(1000, 1), entries=(*view.entries, more[0]))
     return view
 
 
@@ -181,7 +181,7 @@ def test_a_torn_end_that_failed_to_be_zeroed_is_zeroed_again(seed: int) -> None:
     storage.append([accepted(1, b"small")])
     storage.sync()
     disk.crash()
-    assert view_of(open_storage(disk)).entries == (accepted(1, b"small").entry,)
+    assert view_of(open_storage(disk)).entries == (accepted(1, b"small"),)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -204,7 +204,7 @@ def test_a_segment_that_failed_to_grow_is_not_used(seed: int) -> None:
     storage.append(large)
     storage.sync()
     disk.crash()
-    assert view_of(open_storage(disk)).entries == (large[0].entry,)
+    assert view_of(open_storage(disk)).entries == (large[0],)
 
 
 @pytest.mark.parametrize("seed", [*range(20), 1015, 1017, 1044])
@@ -254,7 +254,7 @@ def test_opening_fails_as_storage_when_the_disk_does() -> None:
     disk.fail_after = 0
     with pytest.raises(StorageFailed, match=f"Errno {errno.EIO}"):
         open_storage(disk)
-    assert view_of(open_storage(disk)).entries == (accepted(1).entry,)  # and the lock was let go of
+    assert view_of(open_storage(disk)).entries == (accepted(1),)  # and the lock was let go of
 
 
 def test_format_is_all_or_nothing() -> None:

@@ -115,7 +115,7 @@ def test_records_of_another_batch_are_not_saved_from_a_damaged_one() -> None:
     disk.open(first).write_durable(newest, disk.contents(first)[:SECTOR])
     recovered = reopen(disk).recovered
     assert recovered.rot is None
-    assert recovered.durable.entries[0] == accepted(1, b"new", Ballot(2, 1)).entry
+    assert recovered.durable.entries[0] == accepted(1, b"new", Ballot(2, 1))
     assert recovered.durable.doubtful == {3, 4, 5}
 
 

@@ -20,7 +20,7 @@ from replicas.storage import disk as real
 from replicas.storage.disk import Directory
 from replicas.storage.files import SECTOR
 from tests.sim.disk import PowerCut, SimulatedDisk
-from tests.storage.support import INCARNATION, Run, accepted, entry, header, take_snapshot, view_of
+from tests.storage.support import INCARNATION, Run, accepted, header, take_snapshot, view_of
 
 SEGMENT_BYTES = 64 * SECTOR
 
@@ -44,7 +44,7 @@ def test_the_same_storage_on_a_real_directory(tmp_path: Path) -> None:
     storage = open_directory(path)
     view = view_of(storage)
     assert view.snapshot == (150, b"contents" * 1000)
-    assert view.entries == tuple(entry(slot, b"v" * 300) for slot in range(151, 200))
+    assert view.entries == tuple(accepted(slot, b"v" * 300) for slot in range(151, 200))
     storage.close()
     assert stat.S_IMODE(path.stat().st_mode) == 0o700
     assert {stat.S_IMODE(file.stat().st_mode) for file in path.iterdir()} == {0o600}
@@ -181,7 +181,7 @@ def test_batches_are_read_back_however_they_were_written(tmp_path: Path, way: st
         storage.sync()
     storage.close()
     storage = open_directory(tmp_path)
-    assert view_of(storage).entries == tuple(entry(number, value) for number, value in enumerate(values, 1))
+    assert view_of(storage).entries == tuple(accepted(number, value) for number, value in enumerate(values, 1))
     storage.close()
 
 
@@ -266,7 +266,7 @@ def test_short_writes_are_carried_on(tmp_path: Path, monkeypatch: pytest.MonkeyP
     storage.close()
     monkeypatch.undo()
     storage = open_directory(tmp_path)
-    assert view_of(storage).entries == (entry(1, b"v" * 5000),)
+    assert view_of(storage).entries == (accepted(1, b"v" * 5000),)
     storage.close()
 
 

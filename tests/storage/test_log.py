@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from replicas.paxos.types import AcceptedEntry, Ballot, ChosenTo, Entry, Promised
+from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised
 from replicas.storage import Storage, StorageFailed, batches
 from replicas.storage.files import SECTOR
 from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry
@@ -19,7 +19,6 @@ from tests.storage.support import (
     INCARNATION,
     SEGMENT_BYTES,
     accepted,
-    entry,
     formatted,
     header,
     open_storage,
@@ -44,7 +43,7 @@ def test_a_batch_is_one_write_and_one_sync() -> None:
     assert disk.operations == before + 2
     view = view_of(reopen(disk))
     assert view.promised == Ballot(1, 1)
-    assert view.entries == (entry(1), entry(2))
+    assert view.entries == (accepted(1), accepted(2))
 
 
 def test_a_sync_without_anything_to_write_costs_nothing() -> None:
@@ -82,11 +81,11 @@ def test_the_latest_value_of_a_slot_wins() -> None:
     storage = formatted(disk)
     storage.append([accepted(1, b"a"), accepted(2, b"b"), accepted(1, b"c", Ballot(2, 2))])
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(1, b"c", Ballot(2, 2)), entry(2, b"b"))
+    assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"b"))
     storage = reopen(disk)
     storage.append([accepted(2, b"d", Ballot(3, 1))])
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(1, b"c", Ballot(2, 2)), entry(2, b"d", Ballot(3, 1)))
+    assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"d", Ballot(3, 1)))
 
 
 def test_not_synced_is_not_there() -> None:
@@ -133,9 +132,9 @@ def test_appending_goes_on_during_a_sync_and_a_second_sync_is_a_mistake() -> Non
         storage.sync()
     go_on.set()
     worker.join()
-    assert view_of(open_storage(_copy(disk))).entries == (entry(1),)
+    assert view_of(open_storage(_copy(disk))).entries == (accepted(1),)
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(1), entry(2))
+    assert view_of(reopen(disk)).entries == (accepted(1), accepted(2))
 
 
 def _copy(disk: SimulatedDisk) -> SimulatedDisk:
@@ -296,7 +295,7 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own(prepared: bool) -> No
     storage.sync()
     storage.append([accepted(3)])
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(1), entry(2, large), entry(3))
+    assert view_of(reopen(disk)).entries == (accepted(1), accepted(2, large), accepted(3))
 
 
 def test_a_segment_made_ahead_is_used_after_a_restart() -> None:
@@ -336,7 +335,7 @@ def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
     assert view.entries == ()
     storage.append([accepted(101)])
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(101),)
+    assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
 def test_dropping_goes_on_where_it_was_cut_short() -> None:
@@ -363,9 +362,7 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
     storage.format(INCARNATION)
     ballot, most = Ballot(1, 1), 0
     for first in range(1, 1_000_001, 500):
-        storage.append(
-            [AcceptedEntry(Entry(slot, ballot, 1, b"twenty bytes of data")) for slot in range(first, first + 500)]
-        )
+        storage.append([Entry(slot, ballot, 1, b"twenty bytes of data") for slot in range(first, first + 500)])
         storage.sync()
         storage.prepare()
         if first % 20_000 == 1:

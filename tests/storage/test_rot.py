@@ -238,7 +238,7 @@ def test_doubt_lasts_until_the_slot_is_accepted_anew() -> None:
     durable = storage.recovered.durable
     assert storage.recovered.rot is None
     assert durable.doubtful == {5}
-    assert durable.entries == (entries[1], entries[2], entries[3], accepted(4, b"anew", Ballot(5, 1)).entry)
+    assert durable.entries == (entries[1], entries[2], entries[3], accepted(4, b"anew", Ballot(5, 1)))
     storage.append([accepted(5, b"anew", Ballot(5, 1))])
     storage.sync()
     assert not reopen(disk).recovered.durable.doubtful
@@ -314,7 +314,7 @@ def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
         durable = storage.recovered.durable
         assert durable.doubtful == {3, 4}
         assert [told.slot for told in durable.entries] == [1, 2, 3, 4, 5]
-        assert durable.entries[2] == accepted(3, b"old" * 50).entry
+        assert durable.entries[2] == accepted(3, b"old" * 50)
         assert durable.chosen == 2  # not 4: what was chosen in 3 and 4 is not to be had any more
     take_snapshot(storage, 5)
     storage.append([accepted(slot, b"x" * 150) for slot in (6, 7)])
@@ -328,7 +328,7 @@ def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
     storage.sync()
     durable = reopen(disk).recovered.durable
     assert durable.doubtful == {6}
-    assert durable.entries == (Entry(6, NO_BALLOT, EntryKind.NOOP, b""), accepted(7).entry)
+    assert durable.entries == (Entry(6, NO_BALLOT, EntryKind.NOOP, b""), accepted(7))
 
 
 def test_a_promise_alone_is_never_in_doubt() -> None:
@@ -452,7 +452,7 @@ def test_a_drop_that_is_cut_short_may_leave_what_was_replaced_as_the_oldest() ->
         oldest.add(segments(disk)[0])
         recovered = open_storage(disk).recovered
         assert recovered.rot is None, (moment, segments(disk))
-        assert recovered.durable.entries[-1] == accepted(last + 1).entry
+        assert recovered.durable.entries[-1] == accepted(last + 1)
         assert recovered.durable.promised == Ballot(2, 1)
     assert cuts > 5
     assert opened in oldest

@@ -13,7 +13,7 @@ from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader, Sna
 from replicas.storage.memory import MemorySnapshotWriter
 from replicas.storage.snapshot_file import SYNC_SLICE_BYTES
 from tests.sim.disk import PowerCut, SimulatedDisk
-from tests.storage.support import accepted, entry, formatted, header, open_storage, reopen, take_snapshot, view_of
+from tests.storage.support import accepted, formatted, header, open_storage, reopen, take_snapshot, view_of
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ def test_installing_keeps_the_promise_and_what_is_above(disk: SimulatedDisk) -> 
     writer.finish()
     for view in (view_of(reopen(disk)), view_of(reopen(disk))):
         assert view.promised == Ballot(4, 2)
-        assert view.entries == (entry(6), entry(7), entry(8))
+        assert view.entries == (accepted(6), accepted(7), accepted(8))
         assert view.snapshot == (5, b"contents")
 
 
@@ -147,7 +147,7 @@ def test_the_log_goes_on_above_an_installed_snapshot(disk: SimulatedDisk) -> Non
     take_snapshot(storage, 100)
     storage.append([accepted(101)])
     storage.sync()
-    assert view_of(reopen(disk)).entries == (entry(101),)
+    assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
 def test_a_transfer_cut_off_is_begun_anew(disk: SimulatedDisk) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from replicas.paxos.types import NO_BALLOT, AcceptedEntry, Ballot, Durable, Entry, Promised, Record
+from replicas.paxos.types import NO_BALLOT, Ballot, Durable, Entry, Promised, Record
 
 __all__ = ["Kept"]
 
@@ -31,21 +31,20 @@ class Kept:
     def wrote(self, records: list[Record]) -> None:
         """These were handed to the disk, and may or may not be on it from now on."""
         for record in records:
-            if type(record) is AcceptedEntry:
-                self._written.setdefault(record.entry.slot, []).append(record.entry)
+            if type(record) is Entry:
+                self._written.setdefault(record.slot, []).append(record)
 
     def synced(self, records: list[Record]) -> None:
         """These are durable."""
         for record in records:
-            if type(record) is AcceptedEntry:
-                entry = record.entry
-                self._synced[entry.slot] = entry
-                self.doubted -= {entry.slot}
-                later = self._written.get(entry.slot)
+            if type(record) is Entry:
+                self._synced[record.slot] = record
+                self.doubted -= {record.slot}
+                later = self._written.get(record.slot)
                 if later is not None:
-                    del later[: later.index(entry) + 1]
+                    del later[: later.index(record) + 1]
                     if not later:
-                        del self._written[entry.slot]
+                        del self._written[record.slot]
             elif type(record) is Promised:
                 self.promised = max(self.promised, record.ballot)
 

@@ -12,7 +12,7 @@ from dthreading.session.calls import READ, PendingCall, Target
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.messages import Lifetime
-from replicas.paxos.types import AcceptedEntry, Ballot, Durable, Entry, EntryKind, Promised
+from replicas.paxos.types import Ballot, Durable, Entry, EntryKind, Promised
 from tests.sim.checkers.kept import Kept
 from tests.sim.checkers.promptness import GRACE_US, MENDING_US
 from tests.sim.checkers.streams import Streams, Words
@@ -136,7 +136,7 @@ def _entry(slot: int, value: bytes) -> Entry:
 def test_a_disk_that_does_not_keep_what_it_was_told_is_found(found: Durable, what: str) -> None:
     """Whatever became durable is there in the next life, as it was."""
     kept = Kept()
-    records = [Promised(BALLOT), AcceptedEntry(_entry(1, b"x"))]
+    records = [Promised(BALLOT), _entry(1, b"x")]
     kept.wrote(records)
     kept.synced(records)
     with pytest.raises(AssertionError, match=what):
@@ -146,9 +146,9 @@ def test_a_disk_that_does_not_keep_what_it_was_told_is_found(found: Durable, wha
 def test_what_was_written_later_may_be_there() -> None:
     """Nobody knows how far a write got that was not synced."""
     kept = Kept()
-    kept.wrote([AcceptedEntry(_entry(1, b"x"))])
-    kept.synced([AcceptedEntry(_entry(1, b"x"))])
-    kept.wrote([AcceptedEntry(_entry(1, b"y"))])
+    kept.wrote([_entry(1, b"x")])
+    kept.synced([_entry(1, b"x")])
+    kept.wrote([_entry(1, b"y")])
     kept.found(Durable(entries=(_entry(1, b"y"),)), spoilt=False)
     kept.found(Durable(entries=(_entry(1, b"y"),), doubtful=frozenset({1})), spoilt=True)
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from replicas.paxos.types import AcceptedEntry, Ballot, Entry, Promised
+from replicas.paxos.types import Ballot, Entry, Promised
 from replicas.storage.files import SECTOR
 from tests.storage.crashes.oracle import Outcome, brief
 from tests.storage.crashes.package import SEGMENT_BYTES
@@ -137,7 +137,7 @@ class RotSearch:
         storage = self.package.Storage.open(disk, segment_bytes=SEGMENT_BYTES)
         ballot = Ballot(outcome.view.promised.round + 1, 1)
         written = {slot: Entry(slot, ballot, 1, b"again") for slot in sorted(outcome.doubtful)}
-        storage.append([Promised(ballot), *map(AcceptedEntry, written.values())])
+        storage.append([Promised(ballot), *written.values()])
         storage.sync()
         storage.close()
         _, again, _ = opened(self.package, disk.files())

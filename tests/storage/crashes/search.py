@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from replicas.paxos.types import AcceptedEntry, Ballot, Entry, Promised
+from replicas.paxos.types import Ballot, Entry, Promised
 from tests.storage.crashes import states
 from tests.storage.crashes.afloat import Afloat
 from tests.storage.crashes.oracle import Allowed, Outcome, brief
@@ -202,7 +202,7 @@ def go_on(storage: object, outcome: Outcome) -> Outcome:
     floor = view.snapshot[0] if view.snapshot is not None else 0
     last = max(outcome.doubtful, default=floor)
     entry = Entry(max(last, *(told.slot for told in view.entries), floor) + 1, LATER, 1, b"after the crash" * 50)
-    storage.append([Promised(LATER), AcceptedEntry(entry)])  # type: ignore[attr-defined]
+    storage.append([Promised(LATER), entry])  # type: ignore[attr-defined]
     storage.sync()  # type: ignore[attr-defined]
     entries = view.entries
     if not outcome.doubtful:

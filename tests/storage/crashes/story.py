@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from types import ModuleType
 from typing import Any, Final
 
-from replicas.paxos.types import AcceptedEntry, Ballot, ChosenTo, Entry, Promised, Record
+from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised, Record
 from tests.storage.crashes import states
 from tests.storage.crashes.afloat import Afloat
 from tests.storage.crashes.oracle import Outcome, brief, chain_at
@@ -181,7 +181,7 @@ class Story:
         slot = model.last + 1
         if model.entries and luck.random() < 0.2:
             slot = luck.randint(min(model.entries), model.last)
-        return AcceptedEntry(Entry(slot, promised, luck.randint(0, 3), self._bytes()))
+        return Entry(slot, promised, luck.randint(0, 3), self._bytes())
 
     def _bytes(self) -> bytes:
         size = self.luck.choice(SIZES)
