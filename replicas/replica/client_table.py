@@ -9,11 +9,11 @@ command's own bytes, so a copy of something still on its way costs nothing.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable
 from typing import Final, TypeAlias
 
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
-from dthreading.wire.messages import Call
+from dthreading.wire.messages import Call, Ended, ToClient
 
 __all__ = ["PENDING_PER_CONNECTION_MAX", "ClientTable", "Link", "Pending"]
 
@@ -59,8 +59,8 @@ class ClientTable:
         self._links: defaultdict[int, Link] = defaultdict(Link)
         self._connection_of_session: dict[int, int] = {}
         self._connection_of_nonce: dict[bytes, int] = {}
-        # Invariant: insertion order is the order of arrival, so what is passed on again keeps each client's order.
-        self._pending: dict[bytes, Pending] = {}
+        self.pending: dict[bytes, Pending] = {}
+        """Commands that apply has not seen, in the order they came: passed on again, each client's keep their order."""
 
     def link(self, connection: int) -> Link:
         """The connection's state, made on first sight."""
@@ -87,6 +87,18 @@ class ClientTable:
     def connection(self, session: int) -> int | None:
         """Where the session's client is connected here, if it is."""
         return self._connection_of_session.get(session)
+
+    def address(
+        self, replies: Iterable[tuple[int, ToClient]], sender: int | None, words: list[tuple[int, ToClient]]
+    ) -> None:
+        """Adds to `words` the replies, by session, whose clients are here, by connection. `sender` is where their
+        command came from, which hears of a session that is no more.
+        """
+        for session, message in replies:
+            if sender is not None and type(message) is Ended:
+                words.append((sender, message))
+            elif session in self._connection_of_session:
+                words.append((self._connection_of_session[session], message))
 
     def opening(self, connection: int, nonce: bytes) -> None:
         """An Open with this nonce came from the connection, which waits for no earlier one of its own any more."""
@@ -131,7 +143,7 @@ class ClientTable:
         """Notes a command until it is applied. False when the same bytes are already on their way: they speak for this
         connection from now on.
         """
-        pending = self._pending
+        pending = self.pending
         known = pending.get(body)
         if known is not None:
             self._discount(known[0])
@@ -142,20 +154,16 @@ class ClientTable:
 
     def is_pending(self, body: bytes) -> bool:
         """Whether a command with these bytes is on its way from here."""
-        return body in self._pending
+        return body in self.pending
 
     def call_in(self, body: bytes) -> Call | None:
         """What these bytes say, if that is known here."""
-        _, call = self._pending.get(body, (None, None))
+        _, call = self.pending.get(body, (None, None))
         return call
 
-    def applied(self, body: bytes) -> Pending | None:
-        """Apply sees these bytes, wherever they came from. What is known of them, if they were on their way from here:
-        without the connection, if that has ended.
-        """
-        pending = self._pending.pop(body, None)
-        if pending is None:
-            return None
+    def applied(self, body: bytes) -> Pending:
+        """Apply sees this pending command. What is known of it: without the connection, if that has ended."""
+        pending = self.pending.pop(body)
         connection, call = pending
         if connection is None or connection not in self._links:
             return None, call
@@ -163,14 +171,9 @@ class ClientTable:
         return pending
 
     @property
-    def pending(self) -> Iterator[bytes]:
-        """Commands that apply has not seen, in the order they came."""
-        return iter(self._pending)
-
-    @property
     def pending_count(self) -> int:
-        """How many those are."""
-        return len(self._pending)
+        """How many commands are on their way from here."""
+        return len(self.pending)
 
     def _discount(self, connection: int | None) -> None:
         if connection is not None and connection in self._links:

@@ -64,12 +64,10 @@ class Forwarding:
         """
         self._broken = self._broken or stream == self._stream
 
-    def applied(self, body: bytes, now_ms: int) -> Pending | None:
-        """Apply sees this command; if it was pending here, the stream flows. Returns as `ClientTable.applied`."""
-        pending = self._hosting.applied(body)
-        if pending is not None:
-            self._quiet_since_ms = now_ms
-        return pending
+    def applied(self, body: bytes, now_ms: int) -> Pending:
+        """Apply sees this pending command, so the stream flows. Returns as `ClientTable.applied`."""
+        self._quiet_since_ms = now_ms
+        return self._hosting.applied(body)
 
     def mend(self, now_ms: int) -> None:
         """Time has passed: if the stream has run dry with something pending, it has a gap, too."""

@@ -55,9 +55,9 @@ class SnapshotCut:
         """Somebody wants one of the state as it is now, however little is new in it."""
         self.busy = self._wanted = True
 
-    def applied(self, size: int) -> None:
-        """One more entry, with a value of `size` bytes, is in the log and not in a snapshot."""
-        self._entries += 1
+    def applied(self, size: int, entries: int = 1) -> None:
+        """So many more entries, with values of `size` bytes in all, are in the log and not in a snapshot."""
+        self._entries += entries
         self._bytes += size
         if self._entries >= ENTRIES or self._bytes >= LOG_BYTES:
             self.busy = True

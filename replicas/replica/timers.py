@@ -15,6 +15,8 @@ class Timers:
         self._due: dict[int, int] = {}
         # Invariant: each item of _due stands in the heap, as (time, number). What else does is out of date.
         self._heap: list[tuple[int, int]] = []
+        self.next_ms: int | None = None
+        """When the next one is due, which stands first in the heap."""
 
     def set(self, number: int, due_ms: int | None) -> None:
         """That object wants to be woken then, and at no other time."""
@@ -26,19 +28,15 @@ class Timers:
         if len(self._heap) > 2 * len(self._due) + 64:
             self._heap = [(due, number) for number, due in self._due.items()]
             heapify(self._heap)
-
-    @property
-    def next_ms(self) -> int | None:
-        """When the next one is due."""
         while self._heap and self._due.get(self._heap[0][1]) != self._heap[0][0]:
             heappop(self._heap)
-        return self._heap[0][0] if self._heap else None
+        self.next_ms = self._heap[0][0] if self._heap else None
 
     def take(self, now_ms: int) -> list[int]:
         """Those that are due, in the order of their times; they are not woken again unless they ask for it."""
         taken: list[int] = []
-        while (due := self.next_ms) is not None and due <= now_ms:
-            _, number = heappop(self._heap)
-            del self._due[number]
+        while self.next_ms is not None and self.next_ms <= now_ms:
+            _, number = self._heap[0]
+            self.set(number, None)
             taken.append(number)
         return taken

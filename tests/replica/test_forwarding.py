@@ -78,14 +78,6 @@ def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> No
     assert not hosting.pending_count
 
 
-def test_what_others_had_applied_does_not_keep_a_dry_stream_from_its_mending() -> None:
-    _, forwarding = passing([b"one"])
-    forwarding.take()
-    assert forwarding.applied(b"another replica's", RETRY_MS - 1) is None
-    forwarding.mend(RETRY_MS)
-    assert said(forwarding.take()) == [b"one"]
-
-
 def test_a_stream_is_newer_than_those_of_a_former_life() -> None:
     """Whatever its clock says: that begins anew when the machine does."""
     before = Forwarding(ClientTable(), 0, 1_000)

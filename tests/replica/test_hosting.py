@@ -12,7 +12,6 @@ def test_what_is_pending_keeps_its_order_and_ends_with_apply() -> None:
     assert hosting.add(b"call", 1)
     assert list(hosting.pending) == [b"attach", b"call"]
     assert hosting.applied(b"attach")[0] == 1
-    assert hosting.applied(b"attach") is None
     assert list(hosting.pending) == [b"call"]
     assert hosting.link(1).pending == 1
 

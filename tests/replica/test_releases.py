@@ -134,7 +134,6 @@ def test_the_log_answers_a_client_that_waits_again_with_its_next_grant() -> None
 def test_or_after_a_while() -> None:
     two, release = handed_on()
     assert two.core.wake_ms <= two.now_ms + LATE_MS
-    assert not two.core.is_calm
     two.pass_ms(LATE_MS, step_ms=1)
     assert two.heard(ANN, release) == [EARLY, DONE]
 

@@ -64,9 +64,9 @@ class Clients:
             case "add":
                 assert hosting.add(nonce, connection) == (nonce not in self.pending)
                 self.pending[nonce] = connection
-            case _:
-                sent = self.pending.pop(nonce, None)
-                found, _ = hosting.applied(nonce) or (None, None)
+            case _ if nonce in self.pending:
+                sent = self.pending.pop(nonce)
+                found, _ = hosting.applied(nonce)
                 assert found == (sent if sent in self.connections else None)
 
     def _is_at(self, session: int, connection: int) -> None:

@@ -18,6 +18,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import dead_peers, limits
 from dthreading.wire.auth import Acceptor
 from dthreading.wire.codec import check_ints_of_caller, decode, encode
+from dthreading.wire.framing import frame
 from dthreading.wire.messages import (
     COMMANDS,
     Answer,
@@ -117,17 +118,20 @@ class Clients:
 
     def send(self, number: int, message: ToClient) -> None:
         """To the client of connection `number`, if it is still there."""
-        connection = self._clients.get(number)
-        if connection is None:
-            return
-        if isinstance(message, Answer):
-            connection.questions -= 1
-        elif isinstance(message, Where) and connection.is_old:
-            return
-        body = encode(message)
-        if len(body) > limits.FRAME_BYTES_MAX:
-            body = encode(_instead_of(message, len(body)))
-        connection.send(body)
+        self.send_all([(number, message)])
+
+    def send_all(self, messages: list[tuple[int, ToClient]]) -> None:
+        """The same of several."""
+        for number, message in messages:
+            connection = self._clients.get(number)
+            if connection is None or (connection.is_old and type(message) is Where):
+                continue
+            if type(message) is Answer:
+                connection.questions -= 1
+            body = encode(message)
+            if len(body) > limits.FRAME_BYTES_MAX:
+                body = encode(_instead_of(message, len(body)))
+            connection.put(frame(body))
 
     def process(self, number: int) -> int:
         """The number of the process at the other end; 0: unknown."""

@@ -321,7 +321,7 @@ class Members:
 def _state(core: Replica) -> tuple[Any, ...]:
     """What a wish may change."""
     paxos = core.paxos
-    return paxos.changing, paxos._transferring, len(core._to_propose), len(core._hosting._pending), paxos._log.last
+    return paxos.changing, paxos._transferring, len(core._to_propose), len(core._hosting.pending), paxos._log.last
 
 
 class MembersWatch(Watch):
