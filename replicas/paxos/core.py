@@ -79,6 +79,8 @@ class Paxos:
         self._following: Following | None = None
         self._candidacy: Candidacy | None = None
         self._leadership: Leadership | None = None
+        self.leads = False
+        """Whether it is the leader, as far as it knows."""
         self._output = Output()
         self._known = self._log.chosen  # chosen, and in our log, though perhaps not on our disk yet
         self._check = (0, 0)  # (slot, chain) that the leader has told and we have not reached
@@ -110,11 +112,6 @@ class Paxos:
         if self._candidacy is not None:
             return Role.CANDIDATE
         return Role.FOLLOWER if self._is_member else Role.LEARNER
-
-    @property
-    def leads(self) -> bool:
-        """Whether it is the leader, as far as it knows."""
-        return self._leadership is not None
 
     @property
     def leader(self) -> int | None:
@@ -388,15 +385,16 @@ class Paxos:
             return
         if ballot.replica != source or source == self.replica:
             return
-        self._promise_at_least(ballot)
+        following = self._following
+        if following is None or following.ballot != ballot:
+            self._promise_at_least(ballot)
+            following = self._following = Following(self._acceptor, ballot, source, base)
+            self.calm_until_ms = 0
         if self._leadership is not None or self._candidacy is not None:
             self._stand_back()
         self._election.heard(source, self._now_ms)
-        following = self._following
-        if following is None or following.ballot != ballot:
-            following = self._following = Following(self._acceptor, ballot, source, base)
-            self.calm_until_ms = 0
-        following.beat_due = max(following.beat_due, heartbeat)
+        if heartbeat:
+            following.beat_due = max(following.beat_due, heartbeat)
         following.commit = max(following.commit, commit)
         if commit >= self._check[0]:
             self._check = (commit, chain)
@@ -507,7 +505,7 @@ class Paxos:
     def _stand_back(self) -> None:
         """Lead no more, stand no more: follow whoever comes."""
         self.calm_until_ms = 0
-        self._leadership = None
+        self._leadership, self.leads = None, False
         self._candidacy = None
         self._transferring = False
         self._output.failed += self._confirmations.drop()
@@ -515,7 +513,7 @@ class Paxos:
 
     def _candidate(self, candidacy: Candidacy) -> None:
         self.calm_until_ms = 0
-        self._leadership = None
+        self._leadership, self.leads = None, False
         self._transferring = False
         self._output.failed += self._confirmations.drop()
         self._candidacy = candidacy
@@ -593,7 +591,7 @@ class Paxos:
         self._following = None
         self._catch_up.stop()
         leadership = Leadership(self._acceptor, self.replica, self.configuration, self._now_ms)
-        self._leadership = leadership
+        self._leadership, self.leads = leadership, True
         for entry in recovered:
             slot = leadership.propose(entry.kind, entry.value)
             if entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):

@@ -142,7 +142,7 @@ class WriteAheadLog:
             segment, file = self._maker.take(length)
             self._file.close()
             self._file, self._position, self._preparing = file, 0, False
-        first, last = min(pending, default=0), max(pending, default=0)
+        first, last = (min(pending), max(pending)) if pending else (0, 0)
         sectors, chain = batches.encode(
             body,
             count,

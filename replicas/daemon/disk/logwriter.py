@@ -125,7 +125,11 @@ class LogWriter:
             except StorageFailed as error:
                 self._give_up(error)
                 return False
-            self._note_pace(began_s)
+            took_s = self._loop.time() - began_s
+            if self.timed:
+                self.took.add(took_s)
+            if took_s > SLOW_S:
+                self.slow_until_s = began_s + took_s + SLOW_FOR_S * took_s**2
         self._synced(batch.number, batch.messages)
         return True
 
@@ -135,14 +139,6 @@ class LogWriter:
             self._work.put(None)
             self._thread.join(CLOSE_S)
             self._thread = None
-
-    def _note_pace(self, began_s: float) -> None:
-        ended_s = self._loop.time()
-        took_s = ended_s - began_s
-        if self.timed:
-            self.took.add(took_s)
-        if took_s > SLOW_S:
-            self.slow_until_s = ended_s + SLOW_FOR_S * took_s**2
 
     def _write_beside(self, batch: _Batch) -> None:
         self._writing = True

@@ -209,10 +209,8 @@ class Stream(asyncio.Transport):
                 self._write_on()
             if not events & ~_WRITE:
                 return
-        if self._watched & _READ:
-            self._read()
-
-    def _read(self) -> None:
+        if not self._watched & _READ:
+            return
         try:
             count = self._socket.recv_into(self._protocol.get_buffer(-1))
         except (BlockingIOError, InterruptedError):
