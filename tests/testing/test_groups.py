@@ -16,6 +16,7 @@ from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.replicas import Replica
 from dthreading.testing.machines import MachineGroup
+from tests.server.cluster import Cluster
 from tests.system.programs import until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -140,3 +141,24 @@ def members(group: str) -> list[str]:
     done = subprocess.run(["ps", "-A", "-o", "pgid=,pid=,stat="], capture_output=True, text=True, check=True)
     rows = [line.split() for line in done.stdout.splitlines()]
     return [pid for of, pid, state in rows if of == group and not state.startswith("Z")]
+
+
+SLOW_DISK = """
+import os, sys, time
+from replicas.cli import main
+os.pwrite = lambda *arguments, write=os.pwrite: time.sleep(0.3) or write(*arguments)
+sys.exit(main())
+"""
+
+
+def test_a_leader_is_named_only_once_it_has_applied_the_log(tmp_path: Path) -> None:
+    """After a restart it is elected one write earlier, and whoever asks it then is shown an older state."""
+    (tmp_path / "slow_disk.py").write_text(SLOW_DISK)
+    with Cluster(1) as group, group.client() as raw:
+        raw.open(600_000)
+        raw.call(raw.attach("Lock", "held"), "acquire", True, 1)
+        group.kill()
+        group.nodes[0].program = "slow_disk"
+        group.terms.environment["PYTHONPATH"] = f"{ROOT}:{tmp_path}"
+        group.start()
+        assert [row["name"] for row in group.leader().ask("locks") if row["holders"]] == ["held"]
