@@ -166,12 +166,14 @@ class Group:
         return [(replica, answer) for replica, answer in zip(asked, answers, strict=True) if answer is not None]
 
     def leader(self) -> Any:
-        """The replica that a majority of the members takes for the leader; None while there is none."""
+        """The replica that a majority of the members takes for the leader; None while there is none, or while it has
+        yet to apply what was logged before its election.
+        """
         views = self.ask("status")
         votes = [status["leader"] for _, status in views if status["leader"]]
         for replica, status in views:
             if 2 * votes.count(status["replica"]) > len(status["servers"]):
-                return replica
+                return replica if status["ballot_in_force"] == status["ballot"] else None
         return None
 
     def wait_until_ready(self) -> Any:
