@@ -11,7 +11,6 @@ compare it with a plain, slow form of the same rules.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, partial
 from typing import Any, Final, ForwardRef, cast, get_args, get_origin, get_type_hints
 
 from dthreading.errors import ProtocolError
@@ -20,9 +19,6 @@ from dthreading.wire import limits
 __all__ = ["compiled", "source"]
 
 _EXACT: Final = frozenset({int, str, bytes, bool, float})
-_MANY_EXACT: Final = 3
-"""From this many fields of plain types on, one comparison of all types is cheaper than one for each."""
-
 _SCALARS: Final = frozenset({*_EXACT, type(None)})
 
 
@@ -31,10 +27,7 @@ def compiled(cls: type, *, natural: bool = False) -> Callable[[tuple[Any, ...]],
 
     It raises ProtocolError for an invalid array. `natural`: all its ints must be 0 to 2**63 - 1.
     """
-    return _made(cls, *_written(cls, natural))
-
-
-def _made(cls: type, text: str, names: dict[str, Any]) -> Callable[[tuple[Any, ...]], Any]:
+    text, names = _written(cls, natural)
     # Not by `compile`, whose first call in a process makes all classes of `ast`: that takes longer than all of this.
     exec(text, names)  # noqa: S102 - it is made of our own classes
     accept = names["accept"]
@@ -47,28 +40,15 @@ def source(cls: type, *, natural: bool = False) -> str:
     return _written(cls, natural)[0]
 
 
-def _written(cls: type, natural: bool, *, in_detail: bool = False) -> tuple[str, dict[str, Any]]:
-    """The source of the check, and its globals. `in_detail`: checks each field separately, for a precise error."""
+def _written(cls: type, natural: bool) -> tuple[str, dict[str, Any]]:
+    """The source of the check, and its globals."""
     writer = _Writer(natural)
-    hints = _hints(cls)
-    as_expected = not in_detail and Any not in hints and sum(hint in _EXACT for hint in hints) >= _MANY_EXACT
-    if as_expected:
-        writer.names["types"] = (int, *(hint if hint in _EXACT else tuple for hint in hints))
-        writer.names["in_detail"] = partial(_in_detail, cls, natural)
-        writer.line(1, "if (*types_of(fields),) != types:")
-        writer.line(2, "return in_detail()(fields)")
-    else:
-        writer.line(1, f"if len(fields) != {len(hints) + 1}:")
-        writer.line(2, f"raise ProtocolError('{cls.__name__} has {len(hints)} fields')")
-    made = writer.message(cls, "fields", 1, tagged=True, as_expected=as_expected)
+    arity = len(cls.__annotations__)
+    writer.line(1, f"if len(fields) != {arity + 1}:")
+    writer.line(2, f"raise ProtocolError('{cls.__name__} has {arity} fields')")
+    made = writer.message(cls, "fields", 1, tagged=True)
     writer.line(1, f"return {made}")
     return "\n".join(["def accept(fields):", *writer.lines, ""]), writer.names
-
-
-@cache
-def _in_detail(cls: type, natural: bool) -> Callable[[tuple[Any, ...]], Any]:
-    """The check that names the field with the wrong type. Compiled when first needed."""
-    return _made(cls, *_written(cls, natural, in_detail=True))
 
 
 def _hints(cls: type) -> list[Any]:
@@ -90,7 +70,6 @@ class _Writer:
             "SCALARS": _SCALARS,
             "check_plain": _check_plain,
             "make": tuple.__new__,
-            "types_of": partial(map, type),
         }
         self._variables = 0
 
@@ -101,8 +80,8 @@ class _Writer:
         self._variables += 1
         return f"v{self._variables}"
 
-    def value(self, hint: Any, name: str, depth: int, owner: str = "", *, is_array: bool = False) -> str:
-        """Any value. `owner`: the message whose field it is, for the error. `is_array`: it is known to be an array."""
+    def value(self, hint: Any, name: str, depth: int, owner: str = "") -> str:
+        """Any value. `owner`: the message whose field it is, for the error."""
         if hint in _EXACT:
             self.line(depth, f"if type({name}) is not {hint.__name__}:")
             text = f"{owner}{{type({name}).__name__}} where {hint.__name__} belongs"
@@ -118,18 +97,16 @@ class _Writer:
             assert isinstance(hint, type), hint
             assert issubclass(hint, tuple), hint
             arity = len(hint.__annotations__)
-            self._array(name, arity, f"{hint.__name__} has {arity} fields", depth, is_array=is_array)
+            self._array(name, arity, f"{hint.__name__} has {arity} fields", depth)
             return self.message(hint, name, depth, tagged=False)
         inner = get_args(hint)
         if len(inner) == 2 and inner[1] is Ellipsis:
-            return self._many(inner[0], name, depth, is_array=is_array)
-        self._array(name, len(inner), f"not an array of {len(inner)}", depth, is_array=is_array)
+            return self._many(inner[0], name, depth)
+        self._array(name, len(inner), f"not an array of {len(inner)}", depth)
         return self._row(inner, name, depth)
 
-    def message(self, cls: type, name: str, depth: int, *, tagged: bool, as_expected: bool = False) -> str:
-        """The fields of a message that is known to be an array of the right length. `tagged`: a tag comes first.
-        `as_expected`: the fields' types are checked already.
-        """
+    def message(self, cls: type, name: str, depth: int, *, tagged: bool) -> str:
+        """The fields of a message that is known to be an array of the right length. `tagged`: a tag comes first."""
         self.names[cls.__name__] = cls
         hints = _hints(cls)
         variables = [self._variable() for _ in hints]
@@ -140,12 +117,12 @@ class _Writer:
         pairs = list(zip(variables, hints, strict=True))
         # Scalars first: they best reveal a message that does not match its tag.
         for variable, hint in pairs:
-            if hint in _EXACT and not as_expected:
+            if hint in _EXACT:
                 self.value(hint, variable, depth, owner)
         self._range([variable for variable, hint in pairs if hint is int], f"{owner}an int", depth)
         for variable, hint in pairs:
             if hint not in _EXACT:
-                made[variable] = self.value(hint, variable, depth, owner, is_array=as_expected)
+                made[variable] = self.value(hint, variable, depth, owner)
         # Not `cls(...)`: that is a Python function which does the same.
         if list(made.values()) != variables:
             return f"make({cls.__name__}, ({''.join(f'{value}, ' for value in made.values())}))"
@@ -157,15 +134,14 @@ class _Writer:
             self.line(depth, f"if ({' | '.join(names)}) >> 63:")
             self.line(depth + 1, f"raise ProtocolError('{what} that is not from 0 to 2**63 - 1')")
 
-    def _array(self, name: str, length: int, otherwise: str, depth: int, *, is_array: bool) -> None:
-        self.line(depth, f"if {'' if is_array else f'type({name}) is not tuple or '}len({name}) != {length}:")
+    def _array(self, name: str, length: int, otherwise: str, depth: int) -> None:
+        self.line(depth, f"if type({name}) is not tuple or len({name}) != {length}:")
         self.line(depth + 1, f"raise ProtocolError('{otherwise}')")
 
-    def _many(self, hint: Any, name: str, depth: int, *, is_array: bool) -> str:
+    def _many(self, hint: Any, name: str, depth: int) -> str:
         """An array of any length with elements of one type."""
-        if not is_array:
-            self.line(depth, f"if type({name}) is not tuple:")
-            self.line(depth + 1, f"raise ProtocolError(f'{{type({name}).__name__}} where an array belongs')")
+        self.line(depth, f"if type({name}) is not tuple:")
+        self.line(depth + 1, f"raise ProtocolError(f'{{type({name}).__name__}} where an array belongs')")
         element, several = self._variable(), self._variable()
         at = len(self.lines)
         self.line(depth, f"for {element} in {name}:")
