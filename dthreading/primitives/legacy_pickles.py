@@ -19,7 +19,7 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from dthreading.session.calls import Target
 
-__all__ = ["SERVERS", "home", "stayed"]
+__all__ = ["SERVERS", "namespace_of", "stayed"]
 
 SERVERS: Final = ()
 """The embedded group's servers in such a pickle. Newer ones have "", which version 0.1.0 reads the same way."""
@@ -28,7 +28,7 @@ stayed: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
 """Targets that are still under a script's path. They are pickled the old way, so that they are looked up again."""
 
 
-def home(namespace: str, name: str, kind: str, lifetime: int) -> str:
+def namespace_of(namespace: str, name: str, kind: str, lifetime: int) -> str:
     """The namespace in which the object of such a pickle is now."""
     settings = config.bind()
     if settings.servers or lifetime != Lifetime.NAMED or namespace == settings.namespace:

@@ -279,7 +279,7 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
         )
     proxy._proxy_settled = True
     if servers == legacy_pickles.SERVERS:
-        target.namespace = legacy_pickles.home(namespace, name, kind, lifetime)
+        target.namespace = legacy_pickles.namespace_of(namespace, name, kind, lifetime)
         if target.namespace == namespace:
             legacy_pickles.stayed.add(target)
     proxy._proxy_revived(state)

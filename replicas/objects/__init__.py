@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated locks, queues and other objects: deterministic, one class for each kind.
 
-`base.py` is the door, `wait_queue.py` the one wait queue; every other file is one primitive or a part of one. A class
-says all that the replicas know of its kind, and is listed here alone.
+`base.py` has the base class, `wait_queue.py` the one wait queue; every other file is a primitive or a part of one. A
+class says all that the replicas know of its kind, and is listed here alone.
 """
 
 from __future__ import annotations

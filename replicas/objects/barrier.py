@@ -12,7 +12,7 @@ the next round, an abort, a reset) waits at the entrance until the action has en
 a timeout during the action comes too late to break anything. Draining takes no time: all are answered in one step.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -168,7 +168,7 @@ class Barrier(Replicated):
         for waiter in self.arrived.unpark_all():
             waiter.refuse(Refused("broken"))
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def title(self, waiter: Waiter) -> str:
         return "Barrier.wait" if waiter.operation.name == "meet" else super().title(waiter)

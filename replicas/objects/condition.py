@@ -7,7 +7,7 @@ has gone: one that was notified and goes before it holds the lock hands its noti
 not shown that it knows: it may have been dead for a lease already when the notify came.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class Condition(Replicated):
             self.host.unpin(lock)
         self.host.unpin(self)
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         if operation != "notify":

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Event: a flag and those who wait for it."""
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 

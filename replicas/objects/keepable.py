@@ -56,7 +56,7 @@ class Keepable(Replicated):
         (keeper,) = self.holders()
         self.host.recall(keeper, self.kept)
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
         if operation.name == "give_back":

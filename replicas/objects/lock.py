@@ -5,7 +5,7 @@ A holder is (session, thread); the thread is a token minted by the client and me
 For a Lock the thread is kept for people to see: any thread of any client may release it, as in `threading`.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ class Ownable(Keepable):
         """The answer to an acquire of ours that had to wait."""
         raise NotImplementedError
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
         if self.kept or not self.count or len(arguments) != 2 or arguments[0] is not True:

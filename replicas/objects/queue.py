@@ -6,7 +6,7 @@ What a session that ends had taken and not done is lost (its joiners hear so), o
 to.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -280,7 +280,7 @@ class SimpleQueue(Replicated):
         """`n` tasks fewer are unfinished."""
         self.unfinished = max(0, self.unfinished - n)
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def title(self, waiter: Waiter) -> str:
         return f"{self.kind}.put" if waiter.queue is self.putters else super().title(waiter)

@@ -4,7 +4,7 @@
 Nobody overtakes who waits. So a waiting writer keeps later readers out, and neither side can starve the other.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ class ReadWriteLock(Replicated):
             first.leave()
             first.answer(self._grant(first.session, Hold(first.thread, first.payload)))
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def withdrawn(self, waiter: Waiter) -> None:
         super().withdrawn(waiter)

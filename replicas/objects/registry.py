@@ -75,7 +75,7 @@ class Registry:
         if wanted.kind not in KINDS or KINDS[wanted.kind].since > self._host.limits.machine_version:
             raise Refused("type", f"{wanted.kind[:OP_BYTES_MAX]!r} is no kind of object that these replicas know")
         if wanted.lifetime == Lifetime.NAMED and (wanted.namespace, wanted.name) in self.moved:
-            wanted = wanted._replace(namespace=self.home(wanted.namespace, wanted.name))
+            wanted = wanted._replace(namespace=self.namespace_of(wanted.namespace, wanted.name))
         found = self.objects.get((wanted.namespace, wanted.name))
         if found is None:
             found = self._make(wanted)
@@ -104,9 +104,9 @@ class Registry:
 
     def find(self, namespace: str, name: str) -> Replicated | None:
         """The object of that name, wherever it has gone."""
-        return self.objects.get((self.home(namespace, name), name))
+        return self.objects.get((self.namespace_of(namespace, name), name))
 
-    def home(self, namespace: str, name: str) -> str:
+    def namespace_of(self, namespace: str, name: str) -> str:
         """The namespace where an object of that name is, or would be made."""
         while (namespace, name) not in self.objects and (namespace, name) in self.moved:
             namespace = self.moved[namespace, name]

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Semaphore and BoundedSemaphore: permits, who has taken how many, and what of that returns when a session ends."""
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ class Semaphore(Keepable):
         for _ in range(undone):
             self._undo_grant(keeper)
 
-    # --- the door's hooks
+    # --- hooks of `Replicated`
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         """Permits that this session has taken: its end would give them back, too."""

@@ -6,7 +6,7 @@ goes on from the very state that is here, and if all whom it answers still wait.
 has guessed, and a wrong guess changes nothing.
 """
 
-# ruff: noqa: ARG002 - the door gives every operation its call and every hook its facts, wanted or not
+# ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
@@ -294,7 +294,7 @@ class UserObject(Replicated):
         """The log has told the time, and something may have been due."""
         self._note(Word.TIME, self.host.now_ms)
 
-    # --- the door's other hooks
+    # --- other hooks of `Replicated`
 
     def withdrawn(self, waiter: Waiter) -> None:
         self.abandoned(waiter, self.waiting)

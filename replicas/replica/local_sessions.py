@@ -36,17 +36,17 @@ class _Death(NamedTuple):
 
 
 class Neighbours:
-    """Without a home there are none.
+    """The sessions whose processes run on this replica's machine.
 
     Args:
-        home: of this replica's process; see `nonces`.
-        contained: of a nonce with another home, the number that its process has here, where it is in a container that
-            this replica can look into; else 0.
+        pid_space: that of this replica's process; see `nonces`. Empty: no session is local.
+        contained: given a nonce of another pid space, the number that its process has here, if it is in a container
+            that this replica can look into; else 0.
 
     """
 
-    def __init__(self, home: bytes = b"", contained: Callable[[bytes], int] | None = None) -> None:
-        self._local = home
+    def __init__(self, pid_space: bytes = b"", contained: Callable[[bytes], int] | None = None) -> None:
+        self._pid_space = pid_space
         self._contained = contained
         self._living: set[int] = set()
         self._came: dict[int, int] = {}
@@ -55,12 +55,12 @@ class Neighbours:
 
     def exchanged(self, machine: Machine) -> dict[int, int]:
         """There is another state. Returns the sessions with a process to be watched from now on, or 0: no more."""
-        found = {session.id: process_in(session.nonce, self._local) for session in machine.sessions.values()}
+        found = {session.id: process_in(session.nonce, self._pid_space) for session in machine.sessions.values()}
         return self._changed(list(found.items()), self._living - found.keys())
 
     def applied(self, effects: Effects) -> dict[int, int]:
         """An entry was applied. Returns the same."""
-        opened = [(session, process_in(nonce, self._local)) for session, nonce in effects.opened]
+        opened = [(session, process_in(nonce, self._pid_space)) for session, nonce in effects.opened]
         return self._changed(opened, self._living.intersection(effects.ended))
 
     def look_for(self, session: int, nonce: bytes) -> dict[int, int]:

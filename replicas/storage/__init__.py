@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The durable log, snapshots and identity of one replica. `store.Storage` is the door to all of it."""
+"""The durable log, snapshots and identity of one replica. `store.Storage` is the interface to all of it."""
 
 from replicas.storage.files import (
     Disk,

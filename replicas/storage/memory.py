@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""MemoryStorage: Storage's door with nothing behind it. What a replica promised is gone with its process.
+"""MemoryStorage: Storage's interface without a disk. What a replica promised is gone with its process.
 
 Only the newest snapshot is kept, since a peer may ask for it. A group of such replicas keeps its state as long as a
 majority of them lives at any moment, and a replica that was restarted is an empty one: it takes part again only under a

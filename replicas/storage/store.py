@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Storage: log, snapshot and identity of one replica behind one door. What opening a directory finds is decided here.
+"""Storage: one interface to a replica's log, snapshot and identity. What opening a directory finds is decided here.
 
 Everything blocks and nothing starts a thread: who calls decides where. Allowed at the same time: `append`; one `sync`;
 one `prepare`; one snapshot being written and one being received; `read_snapshot`.

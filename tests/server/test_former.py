@@ -30,7 +30,7 @@ class Group:
         self.client.attach(kind, "q", *arguments, namespace=namespace)
 
     def home(self, project: str | Path, lifetime: Lifetime = Lifetime.NAMED) -> str | None:
-        return self.former.home(self.wanted(project, lifetime))
+        return self.former.former_namespace(self.wanted(project, lifetime))
 
     def wanted(self, project: str | Path, lifetime: Lifetime = Lifetime.NAMED) -> Attach:
         return Attach(1, 9, str(project), "q", "Queue", (0, False), lifetime, True)
@@ -86,7 +86,7 @@ def test_what_was_made_since_stays(shop: Path) -> None:
     group.leave(str(shop / "fill.py"))
     bench.do(log_commands.Inherit(bench.machine.registry.made))
     bench.machine = Machine.restore([bench.machine.dump()])
-    assert LegacyNames(bench.machine.registry).home(group.wanted(shop)) is None
+    assert LegacyNames(bench.machine.registry).former_namespace(group.wanted(shop)) is None
 
 
 def test_a_launchers_is_whose_it_may_be(shop: Path, tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_a_pickle_leads_where_its_name_does(shop: Path) -> None:
     fill, count = str(shop / "fill.py"), str(shop / "tools" / "count.py")
 
     def leads(group: Group, script: str) -> str:
-        return group.former.home_of_pickled(script, "q", "Queue", "/the/readers")
+        return group.former.namespace_of_pickled(script, "q", "Queue", "/the/readers")
 
     assert leads(Group(), fill) == leads(Group(fill), fill) == leads(Group(fill), count) == str(shop)
     both = Group(fill, count)

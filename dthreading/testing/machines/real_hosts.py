@@ -112,24 +112,24 @@ class SshGroup(Group):
         if size > len(hosts):
             raise ValueError(f"{size} replicas need as many hosts, and there are {len(hosts)}")
         self._hosts = hosts
-        self.doors: dict[str, str] = {}
+        self.control_sockets: dict[str, str] = {}
         """Where a worker finds the `GroupServer`, by what has started it."""
         self._holding: list[subprocess.Popen[Any]] = []
         super().__init__(size)
 
-    def make_way(self, door: Path) -> dict[str, str]:
-        """Each host gets the secret, and a socket that leads to `door` here. What starts an interpreter there, host by
-        host.
+    def make_way(self, control: Path) -> dict[str, str]:
+        """Each host gets the secret, and a socket that leads to `control` here. Returns, for each host, the command
+        that starts an interpreter there.
         """
         folder = self.terms.directory
         for host in self._hosts:
-            way = ("-o", "ExitOnForwardFailure=yes", "-R", f"{self._door_of(host)}:{door}")
+            way = ("-o", "ExitOnForwardFailure=yes", "-R", f"{self._control_socket_of(host)}:{control}")
             command = host.command(shlex.join([host.python, "-I", "-S", str(HELD)]), *way)
             pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
             holding = self.keeper.start(command, **pipes)
             self._holding.append(holding)
             secret = {str(self.terms.secret_file): self.terms.secret_file.read_text()}
-            _say(holding, json.dumps({"files": secret, "remove": [str(folder), self._door_of(host)]}))
+            _say(holding, json.dumps({"files": secret, "remove": [str(folder), self._control_socket_of(host)]}))
         for host, holding in zip(self._hosts, self._holding, strict=True):
             assert holding.stdout is not None
             if holding.stdout.readline() != "ready\n":
@@ -143,9 +143,9 @@ class SshGroup(Group):
             holding.communicate()
         super().close()
 
-    def _door_of(self, host: RealHost) -> str:
+    def _control_socket_of(self, host: RealHost) -> str:
         """The path of that socket."""
-        return f"{self.terms.directory}-{host.name}.door"
+        return f"{self.terms.directory}-{host.name}.ctl"
 
     def _starter(self, host: RealHost) -> str:
         """A script with which execnet starts a worker as if it were here: it quotes its arguments for another shell."""
@@ -157,7 +157,7 @@ class SshGroup(Group):
             f'for word; do words="$words \'$word\'"; done\nexec {shlex.join(words)} {shlex.quote(line)}"$words"\n'
         )
         starter = f"/bin/sh {script}"
-        self.doors[starter] = self._door_of(host)
+        self.control_sockets[starter] = self._control_socket_of(host)
         return starter
 
     def replace(self, replica: Replica | str) -> Any:

@@ -56,7 +56,7 @@ class RerunBridge:
         """Runs before pytest-rerunfailures connects."""
         told = getattr(config, "workerinput", {})
         if config.option.machines is not None and RERUNS_PORT in told:
-            relay = Relay(socket.create_server(("127.0.0.1", 0)), RemoteGroup(told["dthreading"]["door"]).passage)
+            relay = Relay(socket.create_server(("127.0.0.1", 0)), RemoteGroup(told["dthreading"]["control"]).passage)
             config.add_cleanup(relay.close)
             told[RERUNS_PORT] = relay.port
 
@@ -80,7 +80,7 @@ def configure(config: pytest.Config) -> None:
 def _configure_worker(config: pytest.Config, told: dict[str, Any]) -> None:
     if not (given := told.get("dthreading")):
         return
-    group = RemoteGroup(given["door"])
+    group = RemoteGroup(given["control"])
     config.add_cleanup(group.close)
     if config.option.basetemp:  # another host has no such folder yet
         Path(config.option.basetemp).parent.mkdir(parents=True, exist_ok=True)
@@ -100,7 +100,7 @@ def _configure_starter(config: pytest.Config) -> None:
     if not starter.is_distributed:
         isolation = _isolate(config)
         config.add_cleanup(isolation.leave)  # while the group is still there
-        tests = Tests(config, isolation, starter.group, starter.door or starter.group, starter.given())
+        tests = Tests(config, isolation, starter.group, starter.server or starter.group, starter.given())
         manager.register(tests, "dthreading-tests")
 
 
@@ -132,16 +132,16 @@ class Starter:
         for replica in self.group.replicas:
             replica.start(wait=False)  # while tests are collected
         self.is_distributed = option.machines is not None or (bool(getattr(option, "tx", None)) and option.dist != "no")
-        self.door = (
+        self.server = (
             GroupServer(self.group) if self.is_distributed or config.pluginmanager.hasplugin("pytest_forked") else None
         )
-        if self.door is not None:
-            config.add_cleanup(self.door.close)
+        if self.server is not None:
+            config.add_cleanup(self.server.close)
         if isinstance(self.group, MachineGroup):
             hosts = [self.group.machine(f"m{number + 1}") for number in range(int(option.machines))]
             self._distribute({host.name: shlex.join(host.command(sys.executable)) for host in hosts})
-        elif isinstance(self.group, SshGroup) and self.door is not None:
-            self._distribute(self.group.make_way(self.door.path))
+        elif isinstance(self.group, SshGroup) and self.server is not None:
+            self._distribute(self.group.make_way(self.server.path))
 
     def _distribute(self, interpreters: dict[str, str]) -> None:
         """One worker on each machine, by the command that starts an interpreter there."""
@@ -155,7 +155,7 @@ class Starter:
         run = str(find(os.getpid()) or os.getpid())
         dist = self._config.option.dist if self.is_distributed else ""
         return {
-            "door": "" if self.door is None else str(self.door.path),
+            "control": "" if self.server is None else str(self.server.path),
             "environment": self.group.environment(),
             "run": of_run(str(self._config.rootpath), run),
             "dist": dist,
@@ -167,17 +167,17 @@ class Starter:
         """A worker of pytest-xdist, also one that replaces another."""
         given = node.workerinput["dthreading"] = self.given()
         self._workers += 1
-        assert self.door is not None
-        self.door.parties.come(node.gateway.id)
-        self.door.passage = node.workerinput.get(RERUNS_PORT, 0)
+        assert self.server is not None
+        self.server.parties.come(node.gateway.id)
+        self.server.passage = node.workerinput.get(RERUNS_PORT, 0)
         if isinstance(self.group, SshGroup):
-            given["door"] = self.group.doors[node.gateway.spec.python]
+            given["control"] = self.group.control_sockets[node.gateway.spec.python]
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any, error: object) -> None:
         """Nobody need wait for that worker any more."""
-        assert self.door is not None
-        self.door.parties.end(node.gateway.id, died=error is not None)
+        assert self.server is not None
+        self.server.parties.end(node.gateway.id, died=error is not None)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self) -> None:

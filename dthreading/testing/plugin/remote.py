@@ -44,7 +44,7 @@ class GroupServer:
     """
 
     def __init__(self, group: Group) -> None:
-        self.path = group.directory / "door"
+        self.path = group.directory / "ctl"
         self.parties = Parties()
         self.passage = 0
         """A port of this host's loopback, which workers on other machines reach through this server."""
@@ -54,18 +54,18 @@ class GroupServer:
         self._inside = 0
         self._ended: dict[str, str] = {}
         """The replicas that a worker has ended in this test, and which."""
-        door = self
+        server = self
 
         class Visit(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 with contextlib.suppress(OSError):  # it has gone
                     for line in self.rfile:
-                        door.obey(line, self)
+                        server.obey(line, self)
 
         self._server = socketserver.ThreadingUnixStreamServer(str(self.path), Visit)
         self._server.daemon_threads = True
         self._server.block_on_close = False
-        threading.Thread(target=self._server.serve_forever, args=(0.1,), name="dthreading-door", daemon=True).start()
+        threading.Thread(target=self._server.serve_forever, args=(0.1,), name="dthreading-control", daemon=True).start()
 
     def close(self) -> None:
         """Nobody comes in any more."""

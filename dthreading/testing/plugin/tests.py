@@ -193,7 +193,7 @@ class Tests:
     def _follow_fork(self) -> None:
         """In a child of pytest-forked. The replicas are no children of its own, so it asks for what it wants."""
         self._pid = os.getpid()
-        self.group = self._hand = RemoteGroup(self._given["door"])
+        self.group = self._hand = RemoteGroup(self._given["control"])
         fixture = self._group_fixture
         if fixture is not None and fixture.cached_result is not None:
             fixture.cached_result = self.group, fixture.cached_result[1], None

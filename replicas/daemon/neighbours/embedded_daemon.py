@@ -65,8 +65,8 @@ class EmbeddedDaemon(Daemon):
         elif query.question == "home" and self.core is not None:
             match query.arguments:
                 case str() as script, str() as name, str() as kind, str() as asking:
-                    home = self._known_former().home_of_pickled(script, name, kind, asking)
-                    self.clients.send(connection, Answer(query.number, home))
+                    namespace = self._known_former().namespace_of_pickled(script, name, kind, asking)
+                    self.clients.send(connection, Answer(query.number, namespace))
                 case _:
                     raise ProtocolError("home takes a path, a name, a kind and a project")
         else:
@@ -91,10 +91,10 @@ class EmbeddedDaemon(Daemon):
     def _find(self, wanted: Attach) -> None:
         """Moves the object here, if programs of version 0.1.0 have left it in another namespace."""
         assert self.core is not None
-        home = self._known_former().home(wanted)
-        if home is not None:
+        former = self._known_former().former_namespace(wanted)
+        if former is not None:
             self._wake()
-            self.core.move(home, wanted.name, wanted.namespace)
+            self.core.move(former, wanted.name, wanted.namespace)
 
     def _known_former(self) -> LegacyNames:
         assert self.core is not None

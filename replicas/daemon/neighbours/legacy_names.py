@@ -54,7 +54,7 @@ class LegacyNames:
             if is_kept and _is_script(namespace):
                 self._owners.setdefault(name, {})[namespace] = _owner(namespace)
 
-    def home(self, wanted: Attach) -> str | None:
+    def former_namespace(self, wanted: Attach) -> str | None:
         """The namespace from which the object that is wanted has to move; None where there is nothing to do."""
         owners = self._owners.get(wanted.name)
         if owners is None or wanted.lifetime != Lifetime.NAMED or wanted.namespace in owners:
@@ -74,17 +74,21 @@ class LegacyNames:
             )  # fmt: skip
         return None
 
-    def home_of_pickled(self, script: str, name: str, kind: str, asking: str) -> str:
+    def namespace_of_pickled(self, script: str, name: str, kind: str, asking: str) -> str:
         """The namespace that today's programs have for what a pickle of version 0.1.0 knows under `script`. `asking` is
         the project that has unpickled it.
         """
-        found = self._registry.home(script, name)
+        found = self._registry.namespace_of(script, name)
         if found != script or not _is_script(script):
             return found
         project = _owner(script) or asking
         if (script, name) not in self._objects:
             return project  # it was at rest, so nothing of it was kept
-        return project if self.home(Attach(0, 0, project, name, kind, (), Lifetime.NAMED, True)) == script else script
+        return (
+            project
+            if self.former_namespace(Attach(0, 0, project, name, kind, (), Lifetime.NAMED, True)) == script
+            else script
+        )
 
 
 def _is_script(namespace: str) -> bool:
