@@ -165,9 +165,9 @@ class LocalClient(Speaker):
         """Whether what is on record of that session is this client's: all of them share the records of the process."""
         return session in self._sessions
 
-    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """As `runtime.Client.detach`."""
-        self._unused.append((target, pin))
+    def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
+        """As `runtime.Client.detach`, whose `pin` was released here as `leash`."""
+        self._unused.append((target, leash))
         self._let_go()
 
     def _let_go(self) -> None:

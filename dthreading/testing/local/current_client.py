@@ -50,7 +50,7 @@ class Speaker:
         _, former = self._speaking.local.turns.pop()
         rename(former)
 
-    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
+    def detach(self, target: Target, pin: Callable[[], object] | None = None, /) -> None:
         """As `runtime.Client.detach`."""
         raise NotImplementedError
 
