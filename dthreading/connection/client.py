@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a call is made, waited for and given up. What that takes from the system (the service thread, the socket) lives
-in `service`, `dialer` and `link`.
+"""How a call is made, waited for, and given up at a timeout or Ctrl-C. What that takes from the system (the service
+thread, the socket) lives in `service`, `dialer` and `link`.
 
 A calling thread encodes its call, writes it to the socket itself, and sleeps until its answer is there. No step on this
 way takes a lock that another call of the same thread might hold (signal handlers, `__del__`), and none makes a `Thread`

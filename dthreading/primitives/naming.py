@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a primitive gets its name. Its namespace comes from the settings, or else from `projects`.
+"""Which name a primitive gets: the given one, one that `automatic_names` derives, or a private one. Its namespace comes
+from the settings, or else from `projects`.
 
 1. `name=` is the name.
 2. Made once at module level or in a class body, and assigned there: `package.module.attribute`. A module's text runs

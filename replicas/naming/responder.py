@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a packet to its answer, and nothing else: knows no socket and no clock. dnspython reads and writes them.
+"""Answers a DNS query, from packet to packet, without a socket or a clock. dnspython reads and writes the packets.
 
 A stranger may send anything. So the header's counts are checked before parsing (a packet that claims 800 questions
 takes milliseconds), responses are never answered (two servers might talk for ever), and answers are cached.
