@@ -435,7 +435,7 @@ class _Where(NamedTuple):
 
 @contextlib.contextmanager
 def _placed(file: str) -> Iterator[None]:
-    """Adds the file to a Refusal from the body that has none."""
+    """Adds the file to a Refusal from the body, if that names a line but no file."""
     try:
         yield
     except Refusal as refusal:

@@ -58,7 +58,9 @@ def is_never_named(frame: FrameType) -> bool:
 
 
 def another_class_called(frame: FrameType, instance: object) -> bool:
-    """Whether the frame called another class than that of `instance`, as `locks = list(map(Semaphore, sizes))` does."""
+    """Whether the frame called another class than that of `instance`, as `locks = list(map(Semaphore, sizes))` does.
+    Such a call may make many objects, which cannot share one name.
+    """
     code = frame.f_code
     if code.co_flags & _CO_OPTIMIZED:
         return False

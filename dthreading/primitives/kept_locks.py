@@ -125,7 +125,9 @@ class Kept(KeepProtocol):
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: the line has closed; the caller asks the group, and then calls `step_out`."""
+        """As `acquire`. None: the line has closed, and it is this thread's turn to ask the group. It calls `step_out`
+        once it has asked, so that the waiters keep their order.
+        """
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self._is_full():
             return False

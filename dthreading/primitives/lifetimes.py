@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long an object lives: until its last proxy here is gone (a while longer if it was sent to another process), or
-until somebody deletes it.
+"""How long this process stays attached to an object: until its last proxy here is gone (a while longer if it was sent
+to another process), or until somebody deletes it.
 """
 
 from __future__ import annotations

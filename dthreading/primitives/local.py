@@ -101,7 +101,7 @@ class Local(Proxy, metaclass=LocalClass):
         raise NotImplementedError
 
     def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
-        """Prepares for a fork. Returns whether the object needs no call to the group until parent or child uses it."""
+        """Prepares for a fork. False: the object has state that must be moved to the group now."""
         return False
 
     def _local_inherited(self, why: object) -> None:

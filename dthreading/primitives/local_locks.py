@@ -277,7 +277,9 @@ def _leave_rlock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
 
 
 def _leave_by(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
-    """`_leave` by a weak reference: the lock refers to its exit functions, which must not keep it alive."""
+    """`_leave` for a lock that was free at a fork. It keeps its exit functions until its first use, so they refer to it
+    weakly, or they would keep it alive.
+    """
     lock = reference()
     if lock is not None:
         _leave(lock, *error)
@@ -373,7 +375,7 @@ def _wait_for_turn(lock: LocalOwnable) -> None:
 
 
 def _reopen(lock: LocalOwnable) -> None:
-    """Undoes a failed move."""
+    """Makes the lock local again: after a failed move, or for a forked child that wants one of its own."""
     lock._local_exit.__call__, lock._local_release.__call__ = lock._local_lock.__exit__, lock._local_lock.release
     lock._local_abort_move()
     lock._local_closing = None

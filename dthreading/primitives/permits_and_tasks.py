@@ -198,9 +198,9 @@ class Taking(Proxy):
 
 
 class Giving:
-    """Wraps a release, which is sent part by part. Parts that fail go back on record, so a retry means the same ones.
-    It is a context manager so that a release needs no deeper stack than an acquire: a RecursionError in between would
-    leak a permit.
+    """Wraps a release, which is sent part by part. After an error the remaining parts go back on record, so a retry
+    means the same ones; a part that raised LockLost does not. It is a context manager so that a release needs no deeper
+    stack than an acquire: a RecursionError in between would leak a permit.
     """
 
     __slots__ = ("_taken", "parts")

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this process knows of an object, shared by all its proxies: one record of each kind. A fork resets it."""
+"""What this process knows of an object, shared by all its proxies: one record of each kind. A forked child starts
+its records anew.
+"""
 
 from __future__ import annotations
 

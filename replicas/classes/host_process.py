@@ -79,7 +79,7 @@ def main(told: int, says: int, board_number: int, path: list[str]) -> None:
 
 
 def _settle_in(path: list[str]) -> None:
-    """Limits this process so that it cannot harm or outlive the replica, and redirects its output."""
+    """Limits this process so that it neither starves the replica of memory nor outlives it; redirects its output."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     most = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE
     with contextlib.suppress(ValueError):  # it is lower already

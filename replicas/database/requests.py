@@ -112,7 +112,7 @@ class Found(NamedTuple):
     """The end of the log, or of the snapshot if that reaches further; with its chain."""
     chain: int
     batches: tuple[Batch, ...]
-    """The first few batches after the slot that was asked for."""
+    """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
 
 
 class Written(NamedTuple):
