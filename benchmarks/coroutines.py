@@ -10,14 +10,18 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 from unittest import mock
 
 import dthreading
 from benchmarks.harness import Options, Section, group
+from benchmarks.procfs import cpu_s
 from dthreading import asyncio, config
 from dthreading.connection import runtime
+
+L = TypeVar("L")
 
 CROWD = 1000
 
@@ -46,6 +50,16 @@ def run(options: Options) -> Section:
             section.goal(
                 what, ours / floor, "x", measured=f"{ours:.0f} us", floor=f"threads {floor:.0f} us", at_most=most
             )
+
+        def replicas_cpu_s() -> float:
+            return sum(cpu_s(node.process.pid) for node in cluster.nodes)
+
+        for what, way, clock in (
+            ("the replicas' CPU for a pair", tasks, replicas_cpu_s),
+            ("time of a blocking pair by `to_thread`", pooled, time.perf_counter),
+        ):
+            seconds = statistics.median(way(CROWD, 5, clock) for _ in range(runs))
+            section.add(f"{CROWD} tasks, a lock each: {what}", seconds / CROWD / 5 * 1e6, "us")
         runtime.client().close()
         config.unbind()
     floor, ours = (statistics.median(map(float, column)) * 1000 for column in zip(*imports(3 * runs), strict=True))
@@ -71,14 +85,32 @@ def tasks(count: int, pairs: int, clock: Callable[[], float]) -> float:
             async with lock:
                 pass
 
-    async def timed() -> float:
-        locks = [asyncio.Lock(name=f"lock {number}") for number in range(count)]
-        await asyncio.gather(*(work(lock, 1) for lock in locks))
-        began = clock()
-        await asyncio.gather(*(work(lock, pairs) for lock in locks))
-        return clock() - began
+    return asyncio.run(_timed(asyncio.Lock, work, count, pairs, clock))
 
-    return asyncio.run(timed())
+
+def pooled(count: int, pairs: int, clock: Callable[[], float]) -> float:
+    """The same of tasks that hand each call of a blocking lock to the loop's pool of threads."""
+
+    async def work(lock: dthreading.Lock, pairs: int) -> None:
+        for _ in range(pairs):
+            await asyncio.to_thread(lock.acquire)
+            await asyncio.to_thread(lock.release)
+
+    return asyncio.run(_timed(dthreading.Lock, work, count, pairs, clock))
+
+
+async def _timed(
+    make: Callable[..., L],
+    work: Callable[[L, int], Awaitable[None]],
+    count: int,
+    pairs: int,
+    clock: Callable[[], float],
+) -> float:
+    locks = [make(name=f"lock {number}") for number in range(count)]
+    await asyncio.gather(*(work(lock, 1) for lock in locks))
+    began = clock()
+    await asyncio.gather(*(work(lock, pairs) for lock in locks))
+    return clock() - began
 
 
 def threads(count: int, pairs: int, clock: Callable[[], float]) -> float:
