@@ -20,9 +20,10 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import Call, Keepalive, Lifetime, Reply
 from replicas.machine.core import Machine
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Accepted, Promise
-from replicas.paxos.types import Ballot, Configuration, Durable, Entry, Member, Timing
+from replicas.paxos.values import Ballot, Configuration, Durable, Entry, Member
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import Forward, codec
 

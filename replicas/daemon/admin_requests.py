@@ -45,7 +45,7 @@ def passed(clients: Clients, backups: Backups, core: Replica | None, connection:
     if query.question != "where" or core is None:
         return query
     session = query.arguments[0] if query.arguments else None
-    clients.whereabouts.ask(connection, query, core.connection(session) if type(session) is int else None)
+    clients.whereabouts.ask(connection, query, core.clients.connection(session) if type(session) is int else None)
     return None
 
 

@@ -20,7 +20,7 @@ from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.sockets.listener import bind
 from replicas.naming.view import Node, View
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     import asyncio

@@ -15,7 +15,7 @@ from replicas.daemon import status_report
 from replicas.daemon.garbage_collector import GarbageCollector
 from replicas.daemon.log_output import log, notify_supervisor
 from replicas.daemon.worry_log import WorryLog
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     import asyncio
@@ -87,8 +87,8 @@ class HealthCheck:
         for line in over:
             log.info("%s", line)
             self._note("over", line)
-        while (core := self._daemon.core) is not None and core.losses:
-            self._note(*core.losses.popleft())
+        while (core := self._daemon.core) is not None and core.losses.latest:
+            self._note(*core.losses.latest.popleft())
         self._collector.look()
         self._plan()
 
@@ -126,9 +126,9 @@ class HealthCheck:
         }
         if core is None:
             return facts | ({} if asking is None else {"hindrance": asking.hindrance, "disk_lost": asking.disk_lost})
-        if core.forced != self._forced[0]:
-            self._forced = core.forced, self._loop.time()
-        facts["forced"] = core.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
+        if core.losses.forced != self._forced[0]:
+            self._forced = core.losses.forced, self._loop.time()
+        facts["forced"] = core.losses.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
         facts["deadlocks"] = core.deadlocks.shown()
         facts["in_reach"] = len(core.servers) - len(facts["silent"])
         facts["broken"] = 0 if core.machine is self._whole else core.machine.describe("status")["broken"]

@@ -254,7 +254,7 @@ class _Service:
         core.lives_in(pid_space(), contained)
         durable = self._storage.recovered.durable
         core.replayed = durable.snapshot_slot + len(durable.entries)
-        core.sharing.shares = Shares.of(self._options.calls_per_second_max, self._options.queued_mb_max)
+        core.quotas.shares = Shares.of(self._options.calls_per_second_max, self._options.queued_mb_max)
         log.info("recovered: applied up to slot %d of %d", core.machine.applied, core.paxos.chosen)
         return core
 

@@ -22,7 +22,6 @@ from replicas.database.requests import (
     Answer,
     Append,
     Batch,
-    Chore,
     Confirm,
     Doubt,
     Found,
@@ -31,13 +30,24 @@ from replicas.database.requests import (
     Question,
     Read,
     Save,
+    SnapshotTask,
     Take,
     Written,
 )
+from replicas.paxos.consensus import Output, Role, Timing
 from replicas.paxos.log import link
 from replicas.paxos.messages import PeerMessage
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, Output, Role, Timing
-from replicas.paxos.values import decode_configuration, encode_ballot, encode_configuration
+from replicas.paxos.values import (
+    NO_BALLOT,
+    Ballot,
+    Configuration,
+    Entry,
+    EntryKind,
+    Member,
+    decode_configuration,
+    encode_ballot,
+    encode_configuration,
+)
 
 __all__ = ["DatabaseLog"]
 
@@ -94,7 +104,7 @@ class DatabaseLog:
 
         self.question: Question | None = None
         """The next question, which the daemon takes and asks; it passes the answer to `heard`."""
-        self.chore: Chore | None = None
+        self.snapshot_task: SnapshotTask | None = None
         """The next chore, which the daemon takes and does; then it calls `finished`."""
         self.wants_cut = False
         """Whether the daemon is to make the replica write a snapshot."""
@@ -109,7 +119,7 @@ class DatabaseLog:
         self._asked: Question | None = None
         self._planned: Question | None = None
         self._read_due = True
-        self._at_chore = False
+        self._task_running = False
         self._cut = self._saved = slot  # slots of the newest snapshot here, and in the database
         self._ending = ""  # the verdict, while the database is told
         self._was_cut = False  # a connection was lost, so the database may be another one
@@ -197,7 +207,7 @@ class DatabaseLog:
     def compact(self, slot: int, chain: int) -> None:
         del chain
         self._cut = slot
-        if self.ready and slot > self._saved and not self._at_chore:
+        if self.ready and slot > self._saved and not self._task_running:
             self._do(Save(self._term, Doubt.NONE))
         self._read_due |= bool(self._term)
 
@@ -211,7 +221,7 @@ class DatabaseLog:
 
     def finished(self) -> None:
         """The chore is over. The next read shows what has come of it."""
-        self._at_chore = False
+        self._task_running = False
 
     def step(self, source: int, message: PeerMessage) -> None:
         raise AssertionError(source, message)
@@ -222,7 +232,7 @@ class DatabaseLog:
     def synced(self, batch: int) -> None:
         """Does nothing: there is no local disk."""
 
-    def reigned(self, ballot: Ballot) -> None:
+    def note_ballot_in_force(self, ballot: Ballot) -> None:
         """Does nothing: `promised` is at or above that ballot already."""
 
     # --- time, and what goes out
@@ -275,8 +285,8 @@ class DatabaseLog:
             return Confirm(self._term)
         return None
 
-    def _do(self, chore: Chore) -> None:
-        self.chore, self._at_chore = chore, True
+    def _do(self, chore: SnapshotTask) -> None:
+        self.snapshot_task, self._task_running = chore, True
 
     # --- what the database says
 
@@ -431,7 +441,7 @@ class DatabaseLog:
             self._read_due = True
         elif found.snapshot <= self.chosen:
             self._accuse(found)
-        elif not self._at_chore:
+        elif not self._task_running:
             self._do(Load())
         return False
 
@@ -466,7 +476,7 @@ class DatabaseLog:
     def _begin(self, found: Found) -> None:
         """Prepares to lead. The term is ours, and its commit has carried all earlier ones to the standby."""
         doubt = self._doubt(found)
-        if self._at_chore or (found.last >= self.chosen and not self._catch_up(found)):
+        if self._task_running or (found.last >= self.chosen and not self._catch_up(found)):
             return
         if doubt >= Doubt.LOSS and not self._led:
             self._save(doubt)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple, TypeAlias
 
-from replicas.paxos.types import Member
+from replicas.paxos.values import Member
 
 
 class Doubt(IntEnum):
@@ -148,4 +148,4 @@ class Load(NamedTuple):
     """Fetch the database's snapshot, and install it."""
 
 
-Chore: TypeAlias = Save | Load
+SnapshotTask: TypeAlias = Save | Load

@@ -12,8 +12,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from replicas.paxos.log import Log
-from replicas.paxos.types import ChosenTo, Durable, Promised, Record
-from replicas.paxos.values import Ballot, Entry
+from replicas.paxos.values import Ballot, ChosenTo, Durable, Entry, Promised, Record
 
 _NONE_WRITTEN: Final = 1 << 62
 

@@ -1,19 +1,94 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that a replica knows of whatever orders its log: `Paxos`, which says what each word means, or a database."""
+"""The interface of consensus: its timing, its roles, its output, and the protocol that a replica drives it by."""
 
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
+from enum import IntEnum
 from typing import Protocol
 
 from replicas.paxos.messages import PeerMessage
-from replicas.paxos.types import Ballot, Configuration, Entry, Output, Role
+from replicas.paxos.values import Ballot, Configuration, Entry, Record
 
-__all__ = ["Consensus"]
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timing:
+    """All spans in milliseconds of the shell's monotonic clock."""
+
+    heartbeat_ms: int = 100
+    """A leader says that it lives at least this often; what got no answer is sent again at this pace."""
+    election_ms: int = 500
+    """A leader that was not heard for so long is not live any more. Each replica waits one to two times as long, by
+    luck.
+    """
+    disk_ms: int = 1500
+    """A leader whose disk has not finished one sync for so long hands over: it still beats, but is no use as a
+    leader.
+    """
+
+
+class Role(IntEnum):
+    """What a replica is at this moment."""
+
+    LEARNER = 0
+    """In no configuration that it knows of: it learns what is chosen and never stands for election."""
+    FOLLOWER = 1
+    CANDIDATE = 2
+    LEADER = 3
+
+
+@dataclass(slots=True, init=False)
+class Output:
+    """What must happen next; the order of the fields is the contract.
+
+    `send_now` may leave at once. `send_after_sync` may leave only when `persist`, and the `persist` of every earlier
+    output, is on disk; then `synced(batch)` tells the core. `chosen` is contiguous, in order, each entry exactly once
+    in the life of this object: to be applied soon, in this order.
+    """
+
+    persist: list[Record]
+    batch: int
+    """Greater than 0 exactly when there is something to persist; grows by one each."""
+    send_now: list[tuple[int, PeerMessage]]
+    send_after_sync: list[tuple[int, PeerMessage]]
+    chosen: list[Entry]
+    confirmed: list[object]
+    """Tokens of confirm(): this replica still led after they were asked."""
+    failed: list[object]
+    """Tokens of confirm() that this replica can answer no more, since it leads no longer."""
+    fetch_snapshot_from: int | None
+    """This replica is behind what that one keeps in entries: fetch its snapshot, store it, then call installed().
+    Said again at every heartbeat until it is done, so a shell that is at it ignores this, and one that failed just
+    waits."""
+
+    def __init__(self) -> None:
+        # Written out: one is made on each turn, and default factories would cost it three times as much.
+        self.persist = []
+        self.batch = 0
+        self.send_now = []
+        self.send_after_sync = []
+        self.chosen = []
+        self.confirmed = []
+        self.failed = []
+        self.fetch_snapshot_from = None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing must happen."""
+        return not (
+            self.send_now
+            or self.chosen
+            or self.persist
+            or self.send_after_sync
+            or self.confirmed
+            or self.failed
+            or self.fetch_snapshot_from is not None
+        )
 
 
 class Consensus(Protocol):
-    """See above."""
+    """What orders a replica's log: `Paxos`, which documents each member, or `DatabaseLog`."""
 
     has_peers: bool
     """Whether replicas speak to each other. Where they don't, the leader alone serves clients."""
@@ -66,7 +141,7 @@ class Consensus(Protocol):
     def hand_over(self, target: int | None = None) -> None: ...
     def compact(self, slot: int, chain: int) -> None: ...
     def installed(self, slot: int, configuration: Configuration, chain: int, promised: Ballot) -> None: ...
-    def reigned(self, ballot: Ballot) -> None: ...
+    def note_ballot_in_force(self, ballot: Ballot) -> None: ...
 
     # --- what comes out
 

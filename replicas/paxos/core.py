@@ -15,6 +15,7 @@ from typing import Final
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
 from replicas.paxos.catchup import CatchUp
+from replicas.paxos.consensus import Output, Role, Timing
 from replicas.paxos.election import Election
 from replicas.paxos.follower import Following
 from replicas.paxos.leader import Leadership
@@ -33,11 +34,11 @@ from replicas.paxos.messages import (
     Truncated,
 )
 from replicas.paxos.reads import Confirmations
-from replicas.paxos.types import Durable, Output, Role, Timing
 from replicas.paxos.values import (
     NO_BALLOT,
     Ballot,
     Configuration,
+    Durable,
     Entry,
     EntryKind,
     decode_ballot,
@@ -288,7 +289,7 @@ class Paxos:
             self._stand_back()
         self._raise_floor()
 
-    def reigned(self, ballot: Ballot) -> None:
+    def note_ballot_in_force(self, ballot: Ballot) -> None:
         """A snapshot holds the LEADS of `ballot`, which is in force at the floor and not in the log any more."""
         self.ballot_in_force = max(self.ballot_in_force, ballot)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from replicas.paxos.types import Timing
+from replicas.paxos.consensus import Timing
 
 
 class Election:

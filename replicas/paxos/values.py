@@ -1,14 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The values that messages and records are made of, and the bytes of the two kinds of entry that consensus itself
-reads.
-
-`types.py` re-exports them; they stand apart only so that messages.py can be imported by it.
-"""
+"""Ballots, entries, configurations and the records that must be durable. Values only; commands are opaque bytes."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 
 class EntryKind(IntEnum):
@@ -73,6 +70,55 @@ class Configuration(NamedTuple):
     def quorum(self) -> int:
         """A majority. Even sizes are legal: 2 of 2, 3 of 4."""
         return len(self.members) // 2 + 1
+
+
+# --- what must be durable ---------------------------------------------------------------------------------------------
+
+
+class Promised(NamedTuple):
+    """From now on nothing below `ballot` is accepted or promised here. Never decreases."""
+
+    ballot: Ballot
+
+
+class ChosenTo(NamedTuple):
+    """Every slot up to this one holds its chosen value in what was written before.
+
+    Never waited for: it only spares a restarted replica from learning again what it knew.
+    """
+
+    slot: int
+
+
+Record: TypeAlias = Promised | Entry | ChosenTo
+"""An entry stands in its slot, over whatever stood there."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Durable:
+    """What the storage found when it opened: the state that a replica starts from. The defaults are those of a new
+    one.
+    """
+
+    promised: Ballot = NO_BALLOT
+    entries: tuple[Entry, ...] = ()
+    """Contiguous, from snapshot_slot + 1 on, each the last one written for its slot."""
+    snapshot_slot: int = 0
+    chain: int = 0
+    """The hash chain over the chosen entries up to and including snapshot_slot."""
+    configuration: Configuration | None = None
+    """In force at snapshot_slot; None: the one that the group was formed with."""
+    chosen: int = 0
+    """The highest ChosenTo; at least snapshot_slot."""
+    doubtful: frozenset[int] = frozenset()
+    """Slots whose last record was written and may have been acknowledged, but cannot be read any more.
+
+    Where such a slot lies within `entries`, an older record of it or `Entry(slot, NO_BALLOT, EntryKind.NOOP, b"")`
+    keeps its place.
+    """
+
+
+# --- the values of LEADS and CONFIGURATION entries --------------------------------------------------------------------
 
 
 def encode_ballot(ballot: Ballot) -> bytes:

@@ -88,6 +88,10 @@ class ClientTable:
         """Where the session's client is connected here, if it is."""
         return self._connection_of_session.get(session)
 
+    def session_at(self, connection: int) -> int | None:
+        """The session that is bound to this connection, if any."""
+        return self._links[connection].session if connection in self._links else None
+
     def address(
         self, replies: Iterable[tuple[int, ToClient]], sender: int | None, words: list[tuple[int, ToClient]]
     ) -> None:
@@ -152,10 +156,6 @@ class ClientTable:
             self._links[connection].pending += 1
         return known is None
 
-    def is_pending(self, body: bytes) -> bool:
-        """Whether a command with these bytes is on its way from here."""
-        return body in self.pending
-
     def call_in(self, body: bytes) -> Call | None:
         """What these bytes say, if that is known here."""
         _, call = self.pending.get(body, (None, None))
@@ -169,11 +169,6 @@ class ClientTable:
             return None, call
         self._links[connection].pending -= 1
         return pending
-
-    @property
-    def pending_count(self) -> int:
-        """How many commands are on their way from here."""
-        return len(self.pending)
 
     def _discount(self, connection: int | None) -> None:
         if connection is not None and connection in self._links:

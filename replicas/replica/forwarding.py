@@ -73,7 +73,7 @@ class Forwarding:
         """Time has passed: if the stream has run dry with something pending, it has a gap, too."""
         if self._broken:
             self.begin(now_ms)
-        elif not self._hosting.pending_count or self.unsent:
+        elif not self._hosting.pending or self.unsent:
             self._quiet_since_ms = now_ms
         elif now_ms - self._quiet_since_ms >= RETRY_MS:
             self.begin(now_ms)

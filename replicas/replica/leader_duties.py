@@ -16,7 +16,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
-from replicas.paxos.types import Ballot
+from replicas.paxos.values import Ballot
 from replicas.replica.grace_period import LOOK_MS, GracePeriod
 from replicas.replica.last_heard import LastHeard
 from replicas.replica.leases import LATE_MS, Leases

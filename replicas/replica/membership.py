@@ -14,8 +14,8 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
 from replicas.machine.core import Machine
-from replicas.paxos.consensus import Consensus
-from replicas.paxos.types import Configuration, Entry, EntryKind, Role
+from replicas.paxos.consensus import Consensus, Role
+from replicas.paxos.values import Configuration, Entry, EntryKind
 from replicas.replica import class_requests
 from replicas.replica.class_requests import ClassRequests
 from replicas.replica.known_peers import KnownPeers

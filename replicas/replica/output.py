@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.wire.messages import ToClient
-from replicas.paxos.types import Ballot, Configuration, Record
+from replicas.paxos.values import Ballot, Configuration, Record
 from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
 
 __all__ = [

@@ -3,48 +3,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
 from dthreading.wire.rights import Rights
 from replicas.machine.core import Machine
-from replicas.machine.inspection import SHOWN_MAX
-from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import MACHINE_VERSION
-from replicas.paxos.consensus import Consensus
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.ages import Ages
 from replicas.replica.client_table import ClientTable
 from replicas.replica.leader_duties import LeaderDuties
 
-__all__ = ["LOSSES_MAX", "Loss", "Observer", "add_slow", "answer", "loss_of", "role_of", "status"]
-
-LOSSES_MAX: Final = 100
-"""So many are kept for people to read: a rack that fails takes thousands of sessions along."""
+__all__ = ["Observer", "add_slow", "answer", "role_of", "status"]
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
-
-
-class Loss(NamedTuple):
-    """Something was taken from a program."""
-
-    kind: str
-    text: str
-    namespace: str
-    """Whose business it is; "" where that is not known."""
-
-
-def loss_of(session: Session, had: Sequence[Replicated]) -> Loss:
-    """Of a session that has expired. What it had in other namespaces is counted, and not named."""
-    named = [f"{known.kind} {known.name!r}" for known in had[:1] if known.namespace == session.namespace]
-    if len(had) > len(named):
-        named.append(f"{len(had) - len(named)} {'more' if named else 'of other namespaces'}")
-    text = f"{session.label[:SHOWN_MAX] or '?'} (session {session.id}) has died, or lost its lease"
-    return Loss("expired", text + (f": it held {' and '.join(named)}" if named else ""), session.namespace)
 
 
 def role_of(paxos: Consensus) -> str:
@@ -66,7 +42,7 @@ def status(paxos: Consensus, machine: Machine, hosting: ClientTable, snapshot_sl
         "snapshot": snapshot_slot,
         "digest": machine.digest.hex(),
         "connections": len(hosting.connections),
-        "pending": hosting.pending_count,
+        "pending": len(hosting.pending),
         **machine.describe("status"),
     }
 

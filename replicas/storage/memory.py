@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator
 
-from replicas.paxos.types import Durable, Record
+from replicas.paxos.values import Durable, Record
 from replicas.storage.files import SnapshotDamaged
 from replicas.storage.identity_file import Identity
 from replicas.storage.snapshot_file import CHECKSUM_BYTES, SnapshotHeader

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from replicas.paxos.types import Ballot, Entry
+from replicas.paxos.values import Ballot, Entry
 
 _HEAD: Final = struct.Struct(">IBBQQQ")
 _CRC: Final = struct.Struct(">I")

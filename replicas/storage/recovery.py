@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from replicas.paxos.types import Entry
+from replicas.paxos.values import Entry
 from replicas.storage import batches
 from replicas.storage.batches import CHAIN_START, Batch, Header, Verdict
 from replicas.storage.files import SECTOR, Disk

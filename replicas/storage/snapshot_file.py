@@ -19,8 +19,7 @@ from zlib import crc32
 
 import msgpack
 
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration
-from replicas.paxos.values import decode_configuration, encode_configuration
+from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, decode_configuration, encode_configuration
 from replicas.storage.files import Disk, File, Fuse, SnapshotDamaged, StorageFailed
 
 SNAPSHOT_NAME: Final = "snapshot"

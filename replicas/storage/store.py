@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from replicas.paxos.types import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Record
+from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Record
 from replicas.storage.files import Disk, Fuse, StorageFailed, StorageRefused
 from replicas.storage.identity_file import IDENTITY_ASIDE, IDENTITY_NAME, Identity, read_identity, write_identity
 from replicas.storage.recovery import FIRST_INDEX, LogState, load_segment, read_log

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable
 
-from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised, Record
+from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised, Record
 from replicas.storage import batches
 from replicas.storage.files import SECTOR, Disk, Fuse
 from replicas.storage.records import encode_entry

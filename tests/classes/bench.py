@@ -19,7 +19,7 @@ from replicas.classes.methods import Method
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from replicas.paxos.types import Configuration, EntryKind, Member
+from replicas.paxos.values import Configuration, EntryKind, Member
 from tests.machine.harness import Bench, Handle
 
 NOW_S = 1_700_000_000.0

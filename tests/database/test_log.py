@@ -13,7 +13,8 @@ import pytest
 
 from replicas.database.database_log import BATCH_ENTRIES, DatabaseLog
 from replicas.database.requests import Append, Doubt, Lost, Read, Save
-from replicas.paxos.types import Configuration, EntryKind, Role, Timing
+from replicas.paxos.consensus import Role, Timing
+from replicas.paxos.values import Configuration, EntryKind
 from replicas.storage import SnapshotHeader
 from tests.sim.database import Database, Rows
 
@@ -70,13 +71,13 @@ class Server:
             pass
         if log.wants_cut:
             self.cut()
-        chore, log.chore = log.chore, None
-        if isinstance(chore, Save):
+        task, log.snapshot_task = log.snapshot_task, None
+        if isinstance(task, Save):
             header, state = self.snapshot
-            if renews := chore.doubt >= Doubt.LOSS:
+            if renews := task.doubt >= Doubt.LOSS:
                 header, state = header._replace(slot=header.slot + LEAP), [*state, RENEWAL]
-            self.database.save(chore.term, self.id, header, state, renews=renews)
-        elif chore is not None:
+            self.database.save(task.term, self.id, header, state, renews=renews)
+        elif task is not None:
             header, state = self.snapshot = self.database.rows.header, self.database.rows.contents
             self.state = [*state] if header.slot > log.chosen else self.state
             log.installed(header.slot, header.configuration, header.chain, header.promised)

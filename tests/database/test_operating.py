@@ -23,7 +23,7 @@ from replicas.daemon.exits import CannotGoOn
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from replicas.paxos.types import Configuration
+from replicas.paxos.values import Configuration
 from replicas.storage import MemoryStorage
 from tests.database.fire import DatabaseFire
 from tests.database.postgres import Postgres, Servers, Swallower

@@ -17,7 +17,7 @@ from replicas.daemon.metrics.figures import BEHIND_MAX, unready
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.listener import bind
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 
 
 def test_health_needs_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,9 +7,10 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from replicas.paxos.consensus import Role, Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, PeerMessage
-from replicas.paxos.types import Ballot, Configuration, Durable, Entry, EntryKind, Member, Role, Timing
+from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member
 from tests.sim.records import RecordDisk
 
 TIMING = Timing(heartbeat_ms=100, election_ms=500, disk_ms=1500)

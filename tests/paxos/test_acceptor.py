@@ -11,8 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replicas.paxos.acceptor import Acceptor
-from replicas.paxos.types import Durable, Promised
-from replicas.paxos.values import NO_BALLOT, Ballot, Entry, EntryKind
+from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Promised
 from tests.histories import histories
 
 STEPS = histories(

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
+from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
 from replicas.paxos.limits import WINDOW_ENTRIES
 from replicas.paxos.messages import Accepted, Fetch, TakeOver
-from replicas.paxos.types import Role
 from tests.paxos.bench import TIMING, Bench, accept, configuration, core, only, settle
 
 # --- present(): before a change that would leave the group without a majority, the leader looks who is there ----------

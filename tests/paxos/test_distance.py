@@ -10,9 +10,10 @@ from heapq import heappop, heappush
 
 import pytest
 
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import PeerMessage
-from replicas.paxos.types import Durable, Timing
+from replicas.paxos.values import Durable
 from tests.paxos.bench import configuration, settle
 
 TIMING = Timing(heartbeat_ms=200, election_ms=600)

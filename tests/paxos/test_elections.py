@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.paxos.consensus import Role
 from replicas.paxos.election import Election
 from replicas.paxos.messages import (
     Accept,
@@ -20,7 +21,7 @@ from replicas.paxos.messages import (
     Refuse,
     TakeOver,
 )
-from replicas.paxos.types import Ballot, Durable, Role
+from replicas.paxos.values import Ballot, Durable
 from tests.paxos.bench import TIMING, Bench, accept, core, entry, only, settle
 
 

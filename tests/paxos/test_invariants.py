@@ -9,7 +9,7 @@ from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
 from replicas.paxos.log import Log, link
 from replicas.paxos.messages import MESSAGES, Accept, Prepare, Promise
-from replicas.paxos.types import Ballot, Durable, Entry
+from replicas.paxos.values import Ballot, Durable, Entry
 from tests.paxos.bench import COMMAND, accept, configuration, core, entry, settle
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Promise
-from replicas.paxos.types import Ballot, Durable, Entry, EntryKind, Role
-from replicas.paxos.values import decode_configuration, encode_configuration
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, decode_configuration, encode_configuration
 from tests.paxos.bench import Bench, accept, configuration, core, entry, settle
 
 CONFIGURATION = int(EntryKind.CONFIGURATION)

@@ -6,9 +6,9 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos import limits, log
+from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
-from replicas.paxos.types import Ballot, Durable, EntryKind, Promised, Role
-from replicas.paxos.values import Entry, encode_ballot
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised, encode_ballot
 from tests.paxos.bench import Bench, accept, configuration, core, entry, only, settle
 
 

@@ -13,8 +13,7 @@ import random
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
 from replicas.paxos.messages import Promise
-from replicas.paxos.types import Durable
-from replicas.paxos.values import NO_BALLOT, Ballot, Entry, EntryKind, decode_ballot, encode_ballot
+from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind, decode_ballot, encode_ballot
 from tests.paxos.bench import COMMAND, configuration
 
 REPLICAS = (1, 2, 3)

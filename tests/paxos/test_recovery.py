@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise
-from replicas.paxos.types import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Role
+from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind
 from tests.paxos.bench import COMMAND, Bench, accept, configuration, core, entry, only, settle
 from tests.paxos.test_phase1 import candidate
 

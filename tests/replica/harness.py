@@ -10,8 +10,9 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
-from replicas.paxos.types import Configuration, Durable, Member, Timing
+from replicas.paxos.values import Configuration, Durable, Member
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.output import ReplicaOutput

@@ -75,7 +75,7 @@ def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> No
         assert forwarding.applied(body, 2 * RETRY_MS)[0] == 1
     forwarding.mend(9 * RETRY_MS)
     assert not forwarding.unsent, "nothing is pending"
-    assert not hosting.pending_count
+    assert not hosting.pending
 
 
 def test_a_stream_is_newer_than_those_of_a_former_life() -> None:

@@ -7,10 +7,11 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.log import link
 from replicas.paxos.messages import Accept, Chosen, Refuse
-from replicas.paxos.types import Ballot, Configuration, Durable, Entry, EntryKind, Member, Timing
+from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.known_peers import LATER, REMOVED
@@ -66,7 +67,7 @@ def test_answers_and_ends_that_fell_into_the_gap_are_told() -> None:
     leap(group, behind, state_of(group, leader))
     assert [reply.status for reply in group.replies(6)] == [wire.Status.OK]
     assert wire.Ended(silent) in group.said[7]
-    assert silent not in group.replicas[behind]._hosting.sessions
+    assert silent not in group.replicas[behind].clients.sessions
 
 
 def test_what_waits_to_be_applied_behind_a_snapshot_is_applied_after_it() -> None:

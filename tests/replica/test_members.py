@@ -15,8 +15,9 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Admit
 from replicas.machine.roster import NEWCOMERS_MAX, Roster
 from replicas.paxos import log
+from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
-from replicas.paxos.types import Configuration, Member, Role
+from replicas.paxos.values import Configuration, Member
 from replicas.replica import reconfiguration
 from replicas.replica.admission import Admission
 from replicas.replica.known_peers import LATER, REMOVED

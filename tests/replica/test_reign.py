@@ -6,10 +6,10 @@ reign a leader serves in.
 from __future__ import annotations
 
 from replicas.machine.core import Machine
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accepted, PreVote, PreVoteGranted, Promise
-from replicas.paxos.types import Ballot, Configuration, Durable, Entry, EntryKind, Member, Timing
-from replicas.paxos.values import encode_ballot
+from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member, encode_ballot
 from replicas.replica.core import Replica
 
 CONFIGURATION = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")

@@ -7,7 +7,8 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
-from replicas.paxos.types import Ballot, Timing
+from replicas.paxos.consensus import Timing
+from replicas.paxos.values import Ballot
 from replicas.replica.forwarding import RETRY_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
 from tests.replica.harness import TTL_MS, Group
@@ -457,7 +458,7 @@ def test_a_read_of_a_connection_that_has_ended_brings_that_connection_not_back()
     group.replicas[leader].client_gone(5)
     group.pass_ms(5_000)
     assert not group.replicas[leader].paxos.leads
-    assert group.replicas[leader]._hosting.connections == ()
+    assert group.replicas[leader].clients.connections == ()
 
 
 def test_reads_leave_no_entry_in_the_log() -> None:

@@ -23,7 +23,7 @@ class Two:
         self.group = Group()
         self.leader = self.group.leader()
         self.core = self.group.replicas[self.leader]
-        self.core.sharing.shares = Shares(**shares)
+        self.core.quotas.shares = Shares(**shares)
         self.sessions = {connection: self.group.open(self.leader, connection) for connection in (ANN, BOB)}
         self.numbers: dict[tuple[int, int], int] = {}
         for connection in self.sessions:

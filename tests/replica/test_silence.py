@@ -6,8 +6,7 @@ from __future__ import annotations
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.paxos.types import Ballot
-from replicas.paxos.values import Entry, EntryKind, encode_ballot
+from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from replicas.replica.last_heard import LastHeard
 from replicas.replica.leader_duties import PendingKeepalive
 from tests.replica.harness import TTL_MS, Group

@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
-from replicas.paxos.types import Ballot
+from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk
 from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest

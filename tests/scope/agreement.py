@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from replicas.paxos.types import Ballot, EntryKind
-from replicas.paxos.values import Configuration, decode_configuration
+from replicas.paxos.values import Ballot, Configuration, EntryKind, decode_configuration
 from tests.scope.exploring import Explorer
 from tests.scope.nodes import Facts, Vote
 from tests.scope.replicas import Replica

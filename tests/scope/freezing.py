@@ -18,7 +18,8 @@ from collections.abc import Hashable
 from typing import Any
 
 from replicas.objects.base import Operation
-from replicas.paxos.types import Configuration, Timing
+from replicas.paxos.consensus import Timing
+from replicas.paxos.values import Configuration
 
 _VALUES = (
     "replicas.paxos.",

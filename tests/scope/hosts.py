@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from dthreading.wire import codec
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member, Role
-from replicas.paxos.types import Output as PaxosOutput
-from replicas.paxos.values import encode_ballot
+from replicas.paxos.consensus import Output as PaxosOutput
+from replicas.paxos.consensus import Role
+from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot
 from replicas.replica.core import Replica
 from replicas.replica.early_releases import EarlyReleases
 from replicas.replica.leases import Leases
@@ -120,7 +120,7 @@ class StandIn:
         values.clear()
         return SLOT
 
-    def reigned(self, ballot: Ballot) -> None:
+    def note_ballot_in_force(self, ballot: Ballot) -> None:
         """It is known from the start who reigns."""
 
     def inform(self, replica: int) -> None:
@@ -163,7 +163,7 @@ class HostProcess(Process):
         replica.take()
         for client in self.clients:
             if self.place == REPLICA_PLACES[0]:
-                replica._hosting.bind(client.place * 100 + 1, client.id)
+                replica.clients.bind(client.place * 100 + 1, client.id)
         host = Host(replica)
         self._quiet(host)
         return host
@@ -176,11 +176,11 @@ class HostProcess(Process):
             case Said(connection=connection, message=None):
                 replica.client_gone(connection)
             case Said(connection=connection, message=message):
-                if connection in replica._hosting.connections or _begins(message):
+                if connection in replica.clients.connections or _begins(message):
                     replica.client_said(connection, message, codec.encode(message))
             case Reigns(ballot=ballot):
                 paxos.ballot = ballot
-                replica._notice_reign()
+                replica.check_leader()
             case Chosen(kind=kind, value=value):
                 paxos.entries.append(Entry(SLOT, FIRST, kind, value))
                 view = event.view
@@ -267,7 +267,7 @@ class HostProcess(Process):
 
     def facts(self, live: Host) -> bool:
         """Whether something is pending here that apply has not seen."""
-        return live.replica._hosting.pending_count > 0
+        return bool(live.replica.clients.pending)
 
     def restless(self, event: Any) -> bool:
         return not (event[0] == "expires" and event[2])

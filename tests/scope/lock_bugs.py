@@ -57,7 +57,7 @@ BUGS: Final = (
     ),
     Bug(
         "a new leader is not told of what is pending",
-        "replicas/replica Replica.notice_reign",
+        "replicas/replica Replica.check_leader",
         {"skips": "line_up"},
         LockScope(acquires=1, leaders=2, breaks=1),
     ),

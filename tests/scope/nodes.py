@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 from replicas.paxos import messages
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Prepare, Promise
-from replicas.paxos.types import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised
-from replicas.paxos.values import decode_ballot
+from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised, decode_ballot
 
 Vote = tuple[int, Ballot, int, bytes]
 """(slot, ballot, kind, value)."""

@@ -14,9 +14,10 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, Final
 
 from replicas.paxos import messages
+from replicas.paxos.consensus import Role, Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Prepare, PreVote, PreVoteGranted, Promise, Refuse
-from replicas.paxos.types import NO_BALLOT, Durable, Role, Timing
+from replicas.paxos.values import NO_BALLOT, Durable
 from tests.scope.nodes import Facts, Node
 from tests.scope.places import Beyond, Output, Process
 from tests.scope.words import Event, Mail, Scope, configuration

@@ -6,8 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from replicas.paxos.types import Ballot, EntryKind
-from replicas.paxos.values import Configuration, Member, decode_ballot, decode_configuration
+from replicas.paxos.values import Ballot, Configuration, EntryKind, Member, decode_ballot, decode_configuration
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

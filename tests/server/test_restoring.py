@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.machine.core import Machine
-from replicas.paxos.types import Configuration, Member
+from replicas.paxos.values import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.machine.harness import Bench
 

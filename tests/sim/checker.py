@@ -6,8 +6,15 @@ nothing acknowledged is lost; no stale answer.
 from __future__ import annotations
 
 from replicas.paxos.core import Paxos
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, EntryKind
-from replicas.paxos.values import decode_ballot, decode_configuration
+from replicas.paxos.values import (
+    NO_BALLOT,
+    Ballot,
+    Configuration,
+    Entry,
+    EntryKind,
+    decode_ballot,
+    decode_configuration,
+)
 from tests.sim.evidence import Evidence
 
 

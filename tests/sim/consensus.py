@@ -8,10 +8,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from replicas.paxos.consensus import Output, Role, Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accept, Prepare, Promise, Refuse
 from replicas.paxos.messages import Accepted as AcceptedMessage
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, Output, Role, Timing
+from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry
 from tests.sim.checker import Agreement
 from tests.sim.records import RecordDisk, Snapshot
 from tests.sim.soundness import consensus_is_sound, nothing_above_is_lost
@@ -102,7 +103,7 @@ class ConsensusProgram:
             now_ms=now_ms,
         )
         if self.disk.snapshot is not None:
-            self.core.reigned(self.disk.snapshot.state)
+            self.core.note_ballot_in_force(self.disk.snapshot.state)
         return self.core
 
     def write(self, records: list[Any]) -> None:
@@ -213,7 +214,7 @@ class ConsensusProgram:
             news = snapshot.slot > core.chosen  # else it is chosen here, too, and not handed out yet
             with nothing_above_is_lost(core, snapshot.slot):
                 core.installed(snapshot.slot, snapshot.configuration, snapshot.chain, snapshot.promised)
-            core.reigned(snapshot.state)
+            core.note_ballot_in_force(snapshot.state)
             self.applied = snapshot.slot
             assert not news or core.promised >= snapshot.promised, "chosen slots are taken over without their promise"
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from replicas.database.requests import Append, Batch, Confirm, Doubt, Found, Location, Question, Read, Take, Written
 from replicas.objects.machine_limits import MACHINE_VERSION
-from replicas.paxos.types import Member
+from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
 
 READ_BATCHES = 3

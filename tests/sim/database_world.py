@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Chore, Doubt, Lost, Question, Save
+from replicas.database.requests import Doubt, Lost, Question, Save, SnapshotTask
 from replicas.machine.core import Machine
-from replicas.paxos.types import NO_BALLOT
+from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.sim import mishaps, workloads
@@ -99,9 +99,9 @@ class Server(GroupProgram):
         if log.wants_cut:
             log.wants_cut = False
             core.cut()
-        if log.chore is not None:
-            self._world.kernel.at(self._world.delay_us() * 5, self._do, core, log.chore)
-            log.chore = None
+        if log.snapshot_task is not None:
+            self._world.kernel.at(self._world.delay_us() * 5, self._do, core, log.snapshot_task)
+            log.snapshot_task = None
         if log.question is not None:
             question, log.question, self._asked = log.question, None, True
             self._world.kernel.at(self._world.delay_us(), self._arrives, self._connection, self.id, question)
@@ -139,21 +139,21 @@ class Server(GroupProgram):
     def _tell(self, answer: Any) -> None:
         def hear(core: Replica) -> None:
             core.paxos.heard(answer)
-            core.consensus_heard()
+            core.check_leader()
 
         self._asked = False
         self._world.hosts[self.replica].do(hear)
 
-    def _do(self, core: Replica, chore: Chore) -> None:
+    def _do(self, core: Replica, task: SnapshotTask) -> None:
         world = self._world
 
         def done(core: Replica) -> None:
             header = world.database.rows.header
             if world.kernel.now_us < world.away_until_us:
                 pass
-            elif isinstance(chore, Save):
-                assert chore.doubt < Doubt.LOSS, "all sessions end, and nothing was lost"
-                if world.database.save(chore.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()):
+            elif isinstance(task, Save):
+                assert task.doubt < Doubt.LOSS, "all sessions end, and nothing was lost"
+                if world.database.save(task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()):
                     self._seen[f"database: a snapshot is {'saved' if core.paxos.ready else 'given back'}"] += 1
             elif header.slot:
                 core.snapshot_installed(header.slot, header.configuration, header.chain, header.promised, self._load())

@@ -12,16 +12,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from replicas.paxos.types import (
-    Ballot,
-    ChosenTo,
-    Configuration,
-    Entry,
-    EntryKind,
-    Member,
-    Promised,
-    Record,
-)
+from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryKind, Member, Promised, Record
 from replicas.storage import SnapshotHeader, Storage, StorageRefused
 from replicas.storage.files import SECTOR
 from replicas.storage.segments import SEGMENT_BYTES_MIN

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from replicas.paxos import limits
 from replicas.paxos.messages import Accept, Accepted, Chosen, Prepare, PreVoteGranted, Promise, Refuse
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry
+from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry
 from tests.sim.records import RecordDisk
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field, fields
 
-from replicas.paxos.types import Timing
+from replicas.paxos.consensus import Timing
 from tests.sim.network import Weather
 
 

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.paxos.types import Configuration
-from replicas.paxos.values import encode_configuration
+from replicas.paxos.values import Configuration, encode_configuration
 from replicas.replica.formation import Formation, FormationStatus, Phase
 from replicas.replica.output import ReplicaOutput
 from replicas.storage import Storage

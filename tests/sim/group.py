@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from dthreading.wire import codec, messages
 from replicas.machine.core import Machine
+from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
-from replicas.paxos.types import Configuration, Timing
+from replicas.paxos.values import Configuration
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import Formation, FormationStatus

@@ -27,7 +27,7 @@ from tests.sim.host import Gone
 from tests.sim.join_requests import Asking, JoinRequest, Questions, node_of
 
 if TYPE_CHECKING:
-    from replicas.paxos.types import Configuration
+    from replicas.paxos.values import Configuration
     from replicas.replica.output import ReplicaOutput
     from replicas.storage import Storage
     from tests.sim.checkers.members import MembersWatch

@@ -11,7 +11,7 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from replicas.machine.core import Machine
-from replicas.paxos.types import Member
+from replicas.paxos.values import Member
 from replicas.replica import reconfiguration
 from replicas.replica.core import Replica
 from tests.sim.checkers.members import MEMBERS_MAX, NEAR_ENTRIES, MembersWatch, Newcomer

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any
 
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 from tests.sim.evidence import ROOMY
 from tests.sim.host import Host
 from tests.sim.network import Weather

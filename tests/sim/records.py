@@ -11,16 +11,7 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from replicas.paxos.types import (
-    NO_BALLOT,
-    Ballot,
-    ChosenTo,
-    Configuration,
-    Durable,
-    Entry,
-    EntryKind,
-    Promised,
-)
+from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Configuration, Durable, Entry, EntryKind, Promised
 
 
 class Snapshot(NamedTuple):

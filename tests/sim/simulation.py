@@ -13,7 +13,7 @@ from unittest import mock
 
 from replicas.paxos import leader, limits, log
 from replicas.paxos.core import Paxos
-from replicas.paxos.types import Configuration, Member
+from replicas.paxos.values import Configuration, Member
 from tests.sim.checker import Agreement
 from tests.sim.consensus import ConsensusProgram, Habits
 from tests.sim.evidence import ROOMY, Evidence, Limits

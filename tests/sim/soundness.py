@@ -14,7 +14,7 @@ from typing import Final
 
 from replicas.paxos import leader
 from replicas.paxos.core import Paxos
-from replicas.paxos.types import Ballot, Entry, EntryKind
+from replicas.paxos.values import Ballot, Entry, EntryKind
 
 __all__ = ["consensus_is_sound", "nothing_above_is_lost", "snapshot_is_sound"]
 

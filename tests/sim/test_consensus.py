@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
-from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member
-from replicas.paxos.types import Promised as PromisedRecord
+from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member
+from replicas.paxos.values import Promised as PromisedRecord
 from tests.sim import replay
 from tests.sim.checker import Agreement
 from tests.sim.evidence import ROOMY, Evidence

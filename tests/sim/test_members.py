@@ -11,8 +11,7 @@ import pytest
 
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.paxos.types import Ballot, Configuration, Entry, EntryKind, Member
-from replicas.paxos.values import encode_ballot, encode_configuration
+from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot, encode_configuration
 from tests.sim import mishaps
 from tests.sim.checkers.members import MembersWatch
 from tests.sim.kernel import Kernel

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any
 
 from replicas.machine.core import Machine
-from replicas.paxos.types import Configuration, Member, Timing
+from replicas.paxos.consensus import Timing
+from replicas.paxos.values import Configuration, Member
 from replicas.replica.core import Replica
 from tests.sim import mishaps, workloads
 from tests.sim.checkers import Watch, WatchedClient, WatchedProgram

@@ -9,16 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from replicas.paxos.types import (
-    NO_BALLOT,
-    Ballot,
-    ChosenTo,
-    Configuration,
-    Entry,
-    Member,
-    Promised,
-    Record,
-)
+from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Configuration, Entry, Member, Promised, Record
 from replicas.storage import Identity, Recovered, SnapshotHeader, Storage
 from tests.sim.disk import SimulatedDisk
 

@@ -11,7 +11,7 @@ import random
 
 import pytest
 
-from replicas.paxos.types import Ballot, Promised
+from replicas.paxos.values import Ballot, Promised
 from replicas.storage import Storage, StorageFailed
 from tests.sim.disk import PowerCut, SimulatedDisk
 from tests.storage.support import SEGMENT_BYTES, Beside, Run, View, accepted, formatted, open_storage, reopen, view_of

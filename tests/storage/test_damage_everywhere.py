@@ -11,7 +11,7 @@ import random
 
 import pytest
 
-from replicas.paxos.types import Ballot, Promised
+from replicas.paxos.values import Ballot, Promised
 from replicas.storage import batches
 from replicas.storage.files import SECTOR
 from tests.sim.disk import SimulatedDisk

@@ -12,7 +12,7 @@ import threading
 
 import pytest
 
-from replicas.paxos.types import Ballot, Promised
+from replicas.paxos.values import Ballot, Promised
 from replicas.storage import Storage, StorageFailed
 from tests.sim.disk import SimulatedDisk, SimulatedFile
 from tests.storage.crashes.failing import every_failure

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised
+from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised
 from replicas.storage import Storage, StorageFailed, batches
 from replicas.storage.files import SECTOR
 from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry

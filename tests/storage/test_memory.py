@@ -7,7 +7,7 @@ import inspect
 
 import pytest
 
-from replicas.paxos.types import Durable
+from replicas.paxos.values import Durable
 from replicas.storage import Identity, MemoryStorage, SnapshotWriter, Storage
 from replicas.storage.memory import MemorySnapshotWriter
 from tests.storage.support import accepted

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from replicas.paxos.types import Ballot, Entry, EntryKind, Promised
+from replicas.paxos.values import Ballot, Entry, EntryKind, Promised
 from replicas.storage import Storage, batches
 from replicas.storage.files import SECTOR
 from replicas.storage.repair import _remove_after

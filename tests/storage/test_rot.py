@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from replicas.paxos.types import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised
+from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised
 from replicas.storage import Storage, StorageError, StorageFailed, StorageRefused, batches
 from replicas.storage.files import SECTOR
 from tests.sim.disk import PowerCut, SimulatedDisk

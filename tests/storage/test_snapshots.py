@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from replicas.paxos.types import Ballot, Configuration, Member, Promised
+from replicas.paxos.values import Ballot, Configuration, Member, Promised
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader, SnapshotWriter, Storage, StorageFailed
 from replicas.storage.memory import MemorySnapshotWriter
 from replicas.storage.snapshot_file import SYNC_SLICE_BYTES

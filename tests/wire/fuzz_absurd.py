@@ -153,7 +153,7 @@ class _Absurd(_Crowd):
     def message(self, connection: int) -> Any:
         luck = self.luck
         replica = self.group.replicas[self.connections[connection]]
-        session = replica._hosting.link(connection).session
+        session = replica.clients.link(connection).session
         known = replica.machine.sessions.get(session) if session is not None else None
         if known is None or luck.random() < 0.02:
             if luck.random() < 0.8:

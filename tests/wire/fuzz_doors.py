@@ -218,7 +218,7 @@ async def _story(luck: random.Random) -> int:
     assert not house.clients._all
     assert not house.clients._strangers
     assert len(house.clients) == 0
-    assert house.replica._hosting.connections == ()
+    assert house.replica.clients.connections == ()
     return frames + sum(guest.frames for guest in guests)
 
 

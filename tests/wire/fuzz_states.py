@@ -133,7 +133,7 @@ class _Crowd:
         cls = luck.choice(FROM_CLIENT)
         message = words.message(luck, cls)
         changes: dict[str, Any] = {}
-        link = self.group.replicas[self.connections[connection]]._hosting.link(connection)
+        link = self.group.replicas[self.connections[connection]].clients.link(connection)
         if hasattr(message, "session"):
             own = link.session if link.session is not None else self.known[-1]
             changes["session"] = own if luck.random() < 0.8 else luck.choice(self.known)

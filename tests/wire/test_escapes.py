@@ -380,7 +380,7 @@ def test_an_operator_who_leaves_is_forgotten() -> None:
         operator.say(codec.encode(wire.Query(1, "delete", ("n", "x"))))
         assert wire.Answer(1, False) in await operator.hear()
         operator.leave()
-        return house.replica._hosting.connections
+        return house.replica.clients.connections
 
     assert asyncio.run(story()) == ()
 

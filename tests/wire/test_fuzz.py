@@ -124,7 +124,7 @@ def test_a_thief_of_sessions_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None
 
     def believing(self: Any, connection: int, message: Any, body: bytes) -> None:
         if isinstance(message, codec.messages.Resume):
-            self._hosting.link(connection).session = message.session
+            self.clients.link(connection).session = message.session
         genuine(self, connection, message, body)
 
     monkeypatch.setattr(Replica, "client_said", believing)

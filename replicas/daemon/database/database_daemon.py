@@ -17,7 +17,7 @@ from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.log_output import log
 from replicas.daemon.server import HAND_OVER_LOOK_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Answer, Append, Chore, Doubt, Found, Lost, Save
+from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask
 from replicas.replica.admission import Admission
 from replicas.storage import MemoryStorage
 
@@ -135,10 +135,10 @@ class DatabaseDaemon(Daemon):
             order.wants_cut = False
             self._wake()
             self.core.cut()
-        if order.chore is not None:
-            chore, order.chore = order.chore, None
+        if order.snapshot_task is not None:
+            task, order.snapshot_task = order.snapshot_task, None
             gives_back = not order.ready
-            self.snapshots.beside(lambda: self._do(chore), lambda done: self._done(chore, done, gives_back))
+            self.snapshots.beside(lambda: self._do(task), lambda done: self._done(task, done, gives_back))
 
     def _ask(self) -> None:
         question, self._order.question = self._order.question, None
@@ -164,7 +164,7 @@ class DatabaseDaemon(Daemon):
         if self._trouble and (order.ready or order.follows):  # reads alone prove nothing: commits may still hang
             self._trouble = ""
         self._ask()
-        core.consensus_heard()
+        core.check_leader()
 
     def _look(self) -> None:
         if not self._failed:
@@ -200,26 +200,26 @@ class DatabaseDaemon(Daemon):
 
     # --- snapshots
 
-    def _do(self, chore: Chore) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
+    def _do(self, task: SnapshotTask) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
         """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
-            if isinstance(chore, Save):
-                return saved_states.save(self._tables, self._memory, self.replica, chore), None
+            if isinstance(task, Save):
+                return saved_states.save(self._tables, self._memory, self.replica, task), None
             return saved_states.load(self._tables, self._memory), restored(self._memory)
         except (psycopg.Error, CannotGoOn) as error:
             return error
 
     def _done(
-        self, chore: Chore, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
+        self, task: SnapshotTask, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
     ) -> None:
         match done:
             case CannotGoOn():
                 self._refused(done)
             case Exception():
-                log.warning("a snapshot was not %s: %s", "saved" if type(chore) is Save else "loaded", reason(done))
+                log.warning("a snapshot was not %s: %s", "saved" if type(task) is Save else "loaded", reason(done))
             case (None, _):
                 pass
-            case (header, None) if isinstance(chore, Save) and chore.doubt >= Doubt.LOSS:
+            case (header, None) if isinstance(task, Save) and task.doubt >= Doubt.LOSS:
                 self._renewed += 1
                 log.warning(
                     "the database was replaced or restored, and nobody is here who knows the end of its log: all"

@@ -31,7 +31,7 @@ from replicas.database.requests import (
     Take,
     Written,
 )
-from replicas.paxos.types import Member
+from replicas.paxos.values import Member
 
 if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult

@@ -22,7 +22,7 @@ from replicas.daemon.log_output import log
 from replicas.database.requests import Doubt, Save
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from replicas.paxos.types import NO_BALLOT, Configuration, Entry, EntryKind
+from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
 
 __all__ = ["enter", "leap", "load", "restore", "save"]
@@ -88,17 +88,17 @@ def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
         raise CannotGoOn(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error} {way_out}") from None
 
 
-def save(tables: Tables, storage: MemoryStorage, replica: int, chore: Save) -> SnapshotHeader | None:
+def save(tables: Tables, storage: MemoryStorage, replica: int, task: Save) -> SnapshotHeader | None:
     """See `Save`. What was saved."""
-    header, contents, renews = storage.snapshot, b"".join(storage.whole_snapshot()), chore.doubt >= Doubt.LOSS
+    header, contents, renews = storage.snapshot, b"".join(storage.whole_snapshot()), task.doubt >= Doubt.LOSS
     assert header is not None
     if renews:
         machine, group = restored(storage), header.configuration.cluster
-        group = descendant(group, secrets.token_hex(8)) if chore.doubt is Doubt.COPIED else group
+        group = descendant(group, secrets.token_hex(8)) if task.doubt is Doubt.COPIED else group
         end_sessions(machine)
         fence = fence_floor(machine.fence, int(time.time()))
         header, contents = _sealed(begin_anew(machine, group, header.configuration.members, fence), machine)
-    return header if tables.save(chore.term, replica, header, contents, renews=renews) else None
+    return header if tables.save(task.term, replica, header, contents, renews=renews) else None
 
 
 def leap(settings: bytes, last: int) -> bytes:

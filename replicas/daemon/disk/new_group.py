@@ -12,8 +12,7 @@ from dthreading.wire.messages import Close
 from replicas.daemon.disk.data_directory import ending_with_storage
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.machine import log_commands
-from replicas.paxos.types import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member
-from replicas.paxos.values import encode_configuration
+from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, encode_configuration
 from replicas.replica.admission import Admission
 from replicas.storage import SnapshotHeader, Storage
 from replicas.storage.disk import Directory

@@ -21,8 +21,7 @@ from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings.address import Address
 from replicas.machine.core import Machine
-from replicas.paxos.types import Configuration, Durable, EntryKind
-from replicas.paxos.values import decode_configuration
+from replicas.paxos.values import Configuration, Durable, EntryKind, decode_configuration
 from replicas.replica.admission import Admission
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import SnapshotHeader, Storage, StorageLocked

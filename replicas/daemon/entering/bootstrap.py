@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from replicas.daemon.sockets.peers import Peers
-    from replicas.paxos.types import Configuration
+    from replicas.paxos.values import Configuration
     from replicas.replica.formation import Formation, FormationStatus
     from replicas.storage import MemoryStorage, Storage
 

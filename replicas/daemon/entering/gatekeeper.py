@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
     from replicas.paxos.consensus import Consensus
-    from replicas.paxos.types import Configuration
+    from replicas.paxos.values import Configuration
     from replicas.replica.core import Replica
     from replicas.replica.peer_messages import PeerMessage
     from replicas.storage import MemoryStorage, Storage

@@ -15,14 +15,13 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.placement import is_everywhere, listening_for
 from replicas.daemon.sockets.peers import dialable
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from replicas.paxos.types import EntryKind
-from replicas.paxos.values import decode_configuration
+from replicas.paxos.values import EntryKind, decode_configuration
 from replicas.replica.admission import Admission
 from replicas.replica.formation import Formation, formed_of
 
 if TYPE_CHECKING:
     from replicas.daemon.settings.options import Options
-    from replicas.paxos.types import Configuration
+    from replicas.paxos.values import Configuration
     from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["beginning", "placed"]

@@ -13,7 +13,7 @@ from replicas.daemon import status_report
 from replicas.daemon.distribution import version
 from replicas.daemon.metrics.timing import Durations
 from replicas.machine.census import Census
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 from replicas.replica.shares import Shares
 
 if TYPE_CHECKING:
@@ -125,7 +125,7 @@ class FigureReader:
         # replay.
         self._has_caught_up |= not unready(core) and machine.applied >= max(core.replayed, 1)
         counts: Figures = {"elections": {(): paxos.promised.round}, "entries": {(): machine.applied}}
-        refused = {**dict.fromkeys(LIMITS, 0), **core.sharing.refused}
+        refused = {**dict.fromkeys(LIMITS, 0), **core.quotas.refused}
         refused["connections_max"] = self._daemon.clients.made_room
         return {
             **(counts if self._has_caught_up else {}),
@@ -135,10 +135,10 @@ class FigureReader:
             "members_silent": {(): len(self._daemon.watching.silent())},
             "behind_entries": {(): paxos.told - machine.applied},
             "follower_behind_entries": {(str(member),): count for member, count in paxos.behind().items()},
-            "commands_waiting": {(): core.pending_count},
+            "commands_waiting": {(): len(core.clients.pending)},
             "sessions": {(): len(machine.sessions)},
-            "sessions_expired": {(): core.expired},
-            "forced": {(): core.forced},
+            "sessions_expired": {(): core.losses.expired},
+            "forced": {(): core.losses.forced},
             "deadlocks": {(): core.deadlocks.count},
             "refused": {(limit,): count for limit, count in refused.items()},
         }

@@ -61,12 +61,12 @@ class Stopwatch:
 
     def came(self, core: Replica, body: bytes) -> None:
         """Starts timing a command that has just come, unless it was refused or answered at once."""
-        if core.is_pending(body):
+        if body in core.clients.pending:
             self.wants, self.body, self._since_s = False, body, self._loop.time()
 
     def look(self, core: Replica) -> None:
         """Called after entries were applied; stops timing if the command was among them."""
-        if self.body is not None and not core.is_pending(self.body):
+        if self.body is not None and self.body not in core.clients.pending:
             self.took.add(self.lasts_s)
             self.body = None
             self._loop.call_later(PAUSE_S, self._again)

@@ -79,7 +79,7 @@ class EmbeddedDaemon(Daemon):
         assert self.core is not None
         self._sweep_at_s = 0.0
         for session in self.core.machine.sessions.values():
-            if self.core.connection(session.id) is None and self._presence.has_ended(session.nonce):
+            if self.core.clients.connection(session.id) is None and self._presence.has_ended(session.nonce):
                 self._wake()
                 self.core.expire(session.id)
 

@@ -24,7 +24,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions, names
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
 from replicas.daemon.settings.placement import Place, joining_anew, locate, told
-from replicas.paxos.types import Timing
+from replicas.paxos.consensus import Timing
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
 

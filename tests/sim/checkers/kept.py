@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from replicas.paxos.types import NO_BALLOT, Ballot, Durable, Entry, Promised, Record
+from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, Promised, Record
 
 __all__ = ["Kept"]
 

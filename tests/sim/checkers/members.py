@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from replicas.machine import log_commands
-from replicas.paxos.types import Configuration, Entry, EntryKind
-from replicas.paxos.values import decode_ballot, decode_configuration
+from replicas.paxos.values import Configuration, Entry, EntryKind, decode_ballot, decode_configuration
 from tests.sim.checkers.watch import Watch
 
 if TYPE_CHECKING:
@@ -321,7 +320,7 @@ class Members:
 def _state(core: Replica) -> tuple[Any, ...]:
     """What a wish may change."""
     paxos = core.paxos
-    return paxos.changing, paxos._transferring, len(core._to_propose), len(core._hosting.pending), paxos._log.last
+    return paxos.changing, paxos._transferring, len(core._to_propose), len(core.clients.pending), paxos._log.last
 
 
 class MembersWatch(Watch):

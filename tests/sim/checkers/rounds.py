@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dthreading.wire import messages as wire
 from replicas.paxos.messages import Accept, Accepted
-from replicas.paxos.types import NO_BALLOT
+from replicas.paxos.values import NO_BALLOT
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ class Rounds:
                 if (message.session, message.beat) not in self._vouched:
                     self._is_confirmed((message.session, message.beat), message)
             elif type(message) is wire.Reply and message.status == wire.Status.OK and self._core.paxos.leads:
-                link = self._core._hosting._links.get(connection)
+                link = self._core.clients._links.get(connection)
                 name = (link.session or 0 if link is not None else 0, message.call_slot, message.number)
                 if name in self._asked and not self._answered(name):
                     self._is_confirmed(name, message)

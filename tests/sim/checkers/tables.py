@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from dthreading.wire.messages import Ended
-from replicas.paxos.types import Role
+from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
@@ -39,7 +39,7 @@ class Tables:
         """Between two turns, of which the latter says that to clients, leaves these connections, and may wish for other
         links.
         """
-        core, hosting = self._core, self._core._hosting
+        core, hosting = self._core, self._core.clients
         sessions = core.machine.sessions
         assert hosting._links.keys() <= connections.keys(), f"{hosting._links.keys() - connections.keys()} are gone"
         for nonce, connection in hosting._connection_of_nonce.items():
@@ -66,7 +66,7 @@ class Tables:
         core = self._core
         to_clients = to_clients + core._output.to_clients  # (what a snapshot brings that was installed just now)
         for session, connection in self._bound.items():
-            if session not in core.machine.sessions and connection in core._hosting._links:
+            if session not in core.machine.sessions and connection in core.clients._links:
                 told = any(type(said) is Ended and said.session == session for _, said in to_clients)
                 assert told, f"session {session} has ended, and its client at {connection} is not told"
 

@@ -21,8 +21,7 @@ from replicas.objects.condition import Condition
 from replicas.objects.deliveries import Deliveries
 from replicas.objects.lock import Ownable
 from replicas.objects.wait_queue import WaitQueue
-from replicas.paxos.types import Durable
-from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_ballot
 from tests.sim.checkers import Watch
 from tests.sim.checkers.kept import Kept
 from tests.sim.checkers.watch import nobody_waits_for_what_is_free

@@ -12,7 +12,7 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from replicas.paxos.messages import Accept, Accepted
-from replicas.paxos.types import Ballot
+from replicas.paxos.values import Ballot
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import Forward, KeepaliveConfirmed
 from tests.replica.harness import Group
@@ -59,13 +59,13 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "a round of its reign is under way": lambda core, _: (
         _does_not_lead(core) or core.paxos._confirmations.under_way.append((1, ["read"]))
     ),
-    "knows a LEADS above its promise": lambda core, _: core.paxos.reigned(Ballot(99, 1)),
-    "which is gone": lambda core, session: core._hosting._links.pop(core._hosting.connection(session) or 0),
-    "nobody speaks to session": lambda core, session: core._hosting._connection_of_session.pop(session),
+    "knows a LEADS above its promise": lambda core, _: core.paxos.note_ballot_in_force(Ballot(99, 1)),
+    "which is gone": lambda core, session: core.clients._links.pop(core.clients.connection(session) or 0),
+    "nobody speaks to session": lambda core, session: core.clients._connection_of_session.pop(session),
     "has ended, and is connected": lambda core, session: core.machine.sessions.pop(session),
     "lives for ever": lambda core, session: core._leadership._sessions.drop(session),  # type: ignore[union-attr]
     "of a lease of": lambda core, _: core._leadership._sessions.slept(60_000),  # type: ignore[union-attr]
-    "is opened for connection": lambda core, _: core._hosting._connection_of_nonce.update({b"n": 77}),
+    "is opened for connection": lambda core, _: core.clients._connection_of_nonce.update({b"n": 77}),
     "to its clients it is a newcomer": lambda core, _: setattr(core, "_learns", True),
     "it serves under another ballot": lambda core, _: setattr(core.machine, "ballot_in_force", (0, 0)),
 }
@@ -108,7 +108,7 @@ def test_a_client_that_is_not_told_of_its_sessions_end_is_found() -> None:
     tables = Tables(core)
     tables.are_sound([], {5: None, 6: None})
     core.machine.sessions.drop(core.machine.sessions[session])
-    core._hosting.ended(session)
+    core.clients.ended(session)
     with pytest.raises(AssertionError, match="is not told"):
         tables.are_sound([], {5: None, 6: None})
     tables.are_sound([(5, wire.Ended(session))], {5: None, 6: None})
@@ -142,7 +142,7 @@ class Quiet:
         configuration = SimpleNamespace(ids=(1, 2, 3), quorum=2)
         self.paxos = SimpleNamespace(replica=1, ballot=Ballot(2, 1), leads=True, configuration=configuration)
         self._streams = SimpleNamespace(takes=lambda source, forward: True)
-        self._hosting = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
+        self.clients = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
 
     def client_said(self, connection: int, message: Any, body: bytes) -> None:
         """Nothing comes of it."""

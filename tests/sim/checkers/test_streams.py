@@ -12,7 +12,7 @@ from dthreading.session.calls import READ, PendingCall, Target
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.messages import Lifetime
-from replicas.paxos.types import Ballot, Durable, Entry, EntryKind, Promised
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised
 from tests.sim.checkers.kept import Kept
 from tests.sim.checkers.promptness import GRACE_US, MENDING_US
 from tests.sim.checkers.streams import Streams, Words

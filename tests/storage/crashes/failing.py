@@ -11,7 +11,7 @@ import errno
 from types import ModuleType
 from typing import Final
 
-from replicas.paxos.types import Ballot, Promised
+from replicas.paxos.values import Ballot, Promised
 from tests.storage.crashes import states
 from tests.storage.crashes.oracle import Allowed, brief
 from tests.storage.crashes.search import opened

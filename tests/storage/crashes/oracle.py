@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from replicas.paxos.types import NO_BALLOT, Ballot, Entry
+from replicas.paxos.values import NO_BALLOT, Ballot, Entry
 from tests.storage.support import CONFIGURATION, Model, View
 
 __all__ = ["Allowed", "Outcome", "brief", "chain_at"]

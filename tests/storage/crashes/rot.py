@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from replicas.paxos.types import Ballot, Entry, Promised
+from replicas.paxos.values import Ballot, Entry, Promised
 from replicas.storage.files import SECTOR
 from tests.storage.crashes.oracle import Outcome, brief
 from tests.storage.crashes.package import SEGMENT_BYTES

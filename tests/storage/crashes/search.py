@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from replicas.paxos.types import Ballot, Entry, Promised
+from replicas.paxos.values import Ballot, Entry, Promised
 from tests.storage.crashes import states
 from tests.storage.crashes.afloat import Afloat
 from tests.storage.crashes.oracle import Allowed, Outcome, brief

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from types import ModuleType
 from typing import Any, Final
 
-from replicas.paxos.types import Ballot, ChosenTo, Entry, Promised, Record
+from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised, Record
 from tests.storage.crashes import states
 from tests.storage.crashes.afloat import Afloat
 from tests.storage.crashes.oracle import Outcome, brief, chain_at
