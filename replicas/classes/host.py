@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from replicas.classes import legacy_objects
 from replicas.classes.class_loader import Loaded
-from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Word, pack
+from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
 from replicas.classes.images import Image, Refusal
 from replicas.classes.instance import Corrupted, Instance
 from replicas.classes.library import Clock
@@ -33,7 +33,7 @@ class _Run:
         self.refusal: tuple[Any, ...] = ()
         """If there is no instance, the step and value with which each call is answered."""
         self.pending: deque[tuple[Any, ...]] = deque()
-        self.pending += [(Word.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
+        self.pending += [(Tag.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
 
 
 class Host:
@@ -56,19 +56,19 @@ class Host:
 
     def step(self, message: tuple[Any, ...]) -> None:
         """Takes a message from the leader."""
-        word, number, self._told_ms, about = message
-        if word == Word.LOAD:
+        tag, number, self._told_ms, about = message
+        if tag == Tag.LOAD:
             self._runs[number] = self._busy[number] = _Run(number, Stored(*about))
-        elif word == Word.DROP:
+        elif tag == Tag.DROP:
             self._runs.pop(number, None)
             self._busy.pop(number, None)
         elif (run := self._runs.get(number)) is not None:
-            if word == Word.GONE:  # at once: to run that call would be in vain
-                run.pending = deque([one for one in run.pending if one[:2] != (Word.CALL, *about)])
+            if tag == Tag.GONE:  # at once: to run that call would be in vain
+                run.pending = deque([one for one in run.pending if one[:2] != (Tag.CALL, *about)])
                 if run.instance is not None:
                     run.instance.gone(*about)
                     return
-            run.pending.append((word, *about))
+            run.pending.append((tag, *about))
             self._busy[number] = run
 
     @property
@@ -90,7 +90,7 @@ class Host:
         is_new = run.stored is not None and self._load(run, run.stored)
         instance = run.instance
         if instance is None:
-            steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Word.CALL]
+            steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Tag.CALL]
             run.pending.clear()
             trouble = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
             return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, trouble)
@@ -104,12 +104,12 @@ class Host:
             if not instance.is_served:
                 instance.serve()
                 continue
-            word, *about = run.pending.popleft()
-            if word == Word.CALL:
+            tag, *about = run.pending.popleft()
+            if tag == Tag.CALL:
                 instance.call(*about)
-            elif word == Word.LEFT:
+            elif tag == Tag.LEFT:
                 instance.left(*about)
-            elif word == Word.RING:
+            elif tag == Tag.RING:
                 if about[0]:
                     instance.ring()
                 instance.is_served = not instance.waiting
@@ -149,13 +149,13 @@ class Host:
         if past.stored is not stored:
             image.unlogged()
         instance = run.instance = Instance(image, self._clock, begins)
-        gone = {one[1] for one in run.pending if one[0] == Word.GONE}
+        gone = {one[1] for one in run.pending if one[0] == Tag.GONE}
         instance.steps = [*past.steps]
         for key, payload in past.stored.waiting:
             if len(payload) == 2 and key not in gone:
                 instance.waits(key, *payload)
         known = {key for _, key, _ in past.steps}
-        run.pending = deque([one for one in run.pending if one[0] != Word.CALL or one[1] not in known])
+        run.pending = deque([one for one in run.pending if one[0] != Tag.CALL or one[1] not in known])
         run.written_by = stored.version, loaded.digest
         return past.stored is not stored or not stored.image or run.written_by != stored.written_by
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The messages between a leader and its hosts, some of which go into the log.
 
-A leader sends `(word, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
+A leader sends `(tag, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgpack
 from dthreading.wire.codec import pack_state
 
 __all__ = [
-    "AT", "BOARD", "LEFT", "MAKING", "READ_BYTES", "Change", "Done", "Failed", "Key", "Step", "Stored", "Word",
+    "AT", "BOARD", "LEFT", "MAKING", "READ_BYTES", "Change", "Done", "Failed", "Key", "Step", "Stored", "Tag",
     "frame", "frames", "pack", "unpack",
 ]  # fmt: skip
 
@@ -39,7 +39,7 @@ READ_BYTES: Final = 64 * 1024
 """The capacity of a pipe. With a much larger buffer each read would map memory."""
 
 
-class Word(IntEnum):
+class Tag(IntEnum):
     """The kinds of a leader's messages, each with its payload. Some also occur in journals (see `legacy_objects`)."""
 
     TIME = 0

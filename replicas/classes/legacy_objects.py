@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.data import WRITERS
 from replicas.classes.class_loader import Loaded
-from replicas.classes.host_messages import Key, Step, Stored, Word
+from replicas.classes.host_messages import Key, Step, Stored, Tag
 from replicas.classes.images import Image
 from replicas.classes.instance import Instance
 from replicas.classes.library import Clock
@@ -46,8 +46,8 @@ def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goe
     if not stored.journal:
         return Past(stored, [])
     replaying = _Replay(stored, upgraded, goes_on)
-    for word, *about in stored.journal:
-        replaying.event(word, about)
+    for tag, *about in stored.journal:
+        replaying.event(tag, about)
     return replaying.past()
 
 
@@ -65,30 +65,30 @@ class _Replay:
         self._still = {key for key, _ in stored.waiting}
         self._steps: dict[Key, tuple[int, Key, Any]] = {}
 
-    def event(self, word: int, about: list[Any]) -> None:
-        if word in {Word.CLASS, Word.RESET}:
+    def event(self, tag: int, about: list[Any]) -> None:
+        if tag in {Tag.CLASS, Tag.RESET}:
             self._put_away()
-            if word == Word.CLASS:
+            if tag == Tag.CLASS:
                 self._class = about[0], about[1]
             else:
                 self._stored = self._stored._replace(image=b"", tables={}, rows=())
-        elif word == Word.WAITING:
+        elif tag == Tag.WAITING:
             self._waiting[about[0]] = about[1], about[2]
-        elif word == Word.GONE and self._instance is None:
+        elif tag == Tag.GONE and self._instance is None:
             self._waiting.pop(about[0], None)
         else:
-            if word == Word.TIME:
+            if tag == Tag.TIME:
                 self._clock.told(about[0])
             if (instance := self._present()) is not None:
-                self._run(instance, word, about)
+                self._run(instance, tag, about)
 
-    def _run(self, instance: Instance, word: int, about: list[Any]) -> None:
-        if word == Word.TIME:
+    def _run(self, instance: Instance, tag: int, about: list[Any]) -> None:
+        if tag == Tag.TIME:
             instance.ring()
             instance.is_served = False
         else:
-            ways: dict[int, Any] = {Word.CALL: instance.call, Word.GONE: instance.gone, Word.LEFT: instance.left}
-            ways[word](*about)
+            ways: dict[int, Any] = {Tag.CALL: instance.call, Tag.GONE: instance.gone, Tag.LEFT: instance.left}
+            ways[tag](*about)
         while True:
             self._steps |= {one[1]: one for one in instance.steps if one[1] in self._still}
             instance.steps = []
@@ -109,7 +109,7 @@ class _Replay:
             self._instance = Instance(image, self._clock, lambda _: self._goes_on())
             for key, payload in self._waiting.items():
                 self._instance.waits(key, *payload)
-            self._run(self._instance, Word.GONE, [()])
+            self._run(self._instance, Tag.GONE, [()])
         return self._instance
 
     def _put_away(self) -> None:

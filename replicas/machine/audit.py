@@ -24,7 +24,7 @@ from replicas.objects.registry import GONE
 if TYPE_CHECKING:
     from replicas.machine.core import Machine
 
-__all__ = ["FORM", "HEAD", "PART_BYTES", "Inventory", "Round", "digests"]
+__all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
 FORM: Final = 2
 """Raised whenever an image changes its shape: replicas whose forms differ are not compared, or the first of them to be
@@ -43,7 +43,7 @@ PART_BYTES: Final = _PART.size
 _Image = Iterator[tuple[Any, ...]]
 
 
-class Inventory:
+class AuditDigester:
     """The parts that one audit names, as they are in its slot. The images are taken at once, their digests in slices.
 
     Args:
@@ -110,7 +110,7 @@ class Inventory:
 
 
 def digests(parts: bytes) -> dict[int, bytes]:
-    """By its key the digest of each part that `Inventory.parts` tells of."""
+    """By its key the digest of each part that `AuditDigester.parts` tells of."""
     return dict(_PART.iter_unpack(parts))
 
 
@@ -119,7 +119,7 @@ def _taken(image: Callable[..., _Image], *of: Any) -> _Image:
         return image(*of)
     except MemoryError:
         raise
-    except Exception as error:  # noqa: BLE001 - as in `Inventory.step`
+    except Exception as error:  # noqa: BLE001 - as in `AuditDigester.step`
         return iter([(_unreadable(error),)])
 
 
@@ -140,11 +140,11 @@ def _is_alive(known: Replicated) -> bool:
 def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> _Image:
     namespaces = machine.registry.namespaces
     uses = [(name, namespaces[name].sessions, namespaces[name].epoch) for name in session.namespaces]
-    counts = (len(session.handles), len(session.stakes), *uses)
+    counts = (len(session.handles), len(session.holdings), *uses)
     return iter([counts, *image_of_session(session, _is_alive, handles)])
 
 
-class Round:
+class AuditCursor:
     """A leader's way through the whole state, a piece an audit, and then from the beginning again."""
 
     def __init__(self) -> None:

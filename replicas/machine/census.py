@@ -77,7 +77,7 @@ class Census:
         if known.fault is not None:
             self.broken += 1
         if known.stored:
-            items = known.sight().get("size", 0)
+            items = known.summary().get("size", 0)
             self.items += items
             self.items_most = max(self.items_most, items)
         for queue in known.queues:

@@ -23,7 +23,7 @@ class Effects:
     """
 
     news: Sequence[tuple[Replicated, int, Any]] = _NOTHING
-    """What hosts of users' objects are to hear: (object, word, about)."""
+    """What hosts of users' objects are to hear: (object, tag, about)."""
     ran: tuple[Ran, bool] | None = None
     """What a host has run, and whether that has counted."""
 

@@ -43,7 +43,7 @@ def _locks(
     sessions, everything = state.sessions.values(), state.registry.objects.values()
     lines = Counter(waiter.queue.owner for session in sessions for waiter in session.waits.values() if waiter.queue)
     broken = (known for known in everything if known.fault is not None)
-    held = (known for session in sessions for known in session.stakes.values())
+    held = (known for session in sessions for known in session.holdings.values())
     listed: dict[Replicated, None] = {}
     for known in chain((known for known, _ in lines.most_common()), broken, held, everything):
         if text in known.name and known.fault is not GONE and not rights.forbids_namespace(known.namespace):
@@ -82,9 +82,9 @@ def _object(state: State, known: Replicated) -> dict[str, Any]:
         "attached": known.attached,
         "holders": [holder_of(state, holder) for holder in islice(known.shown_holders(), WAITERS_MAX)],
         "waiting": sum(map(len, known.queues)),
-        "waiters": [waiter_of(state, waiter) for waiter in islice(known.standing(), WAITERS_MAX)],
+        "waiters": [waiter_of(state, waiter) for waiter in islice(known.all_waiters(), WAITERS_MAX)],
         "fault": None if known.fault is None else known.fault.message,
-        **known.sight(),
+        **known.summary(),
     }
 
 
@@ -102,7 +102,7 @@ def _sessions(state: State, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
             "attached": len(session.handles),
             "holds": [
                 f"{holding.kind} {holding.name}{' (kept)' if holding.kept else ''}"
-                for holding in islice(session.stakes.values(), WAITERS_MAX)
+                for holding in islice(session.holdings.values(), WAITERS_MAX)
             ],
             "waits": [
                 f"{waiter.owner.kind} {waiter.owner.name}" for waiter in islice(session.waits.values(), WAITERS_MAX)

@@ -71,12 +71,12 @@ class Session:
         "epoch",
         "handle_top",
         "handles",
+        "holdings",
         "id",
         "label",
         "namespace",
         "namespaces",
         "nonce",
-        "stakes",
         "ttl_ms",
         "waits",
     )  # fmt: skip
@@ -94,7 +94,7 @@ class Session:
         """What each handle means, or why it means nothing."""
         self.handle_top = 0
         """The highest handle ever attached or detached: an Attach that comes again, or too late, is known by it."""
-        self.stakes: dict[int, Replicated] = {}
+        self.holdings: dict[int, Replicated] = {}
         """By number, the objects that are to hear of the session's end, by when it came to have something there."""
         self.waits: dict[int, Waiter] = {}
         """By call slot, its parked calls in the order they parked."""

@@ -55,10 +55,10 @@ class _Record(IntEnum):
     CALL_SLOT = 3
     WAIT = 4
     HANDLE = 5
-    STAKE = 6
+    HOLDING = 6
     USES = 7
     OBJECT = 8
-    STANDS = 9
+    QUEUED = 9
     ROW = 10
     END = 11
     ROSTER = 12
@@ -207,7 +207,7 @@ def image_of_session(
         else:
             records.append((_Record.HANDLE, handle, 0, GONE.value))
     if handles is None:
-        records.extend((_Record.STAKE, holding.number) for holding in session.stakes.values() if is_alive(holding))
+        records.extend((_Record.HOLDING, holding.number) for holding in session.holdings.values() if is_alive(holding))
     records.extend((_Record.USES, name) for name in session.namespaces)
     return iter(records)
 
@@ -218,7 +218,7 @@ def image_of_object(saved: Replicated) -> Iterator[tuple[Any, ...]]:
     fault = None if saved.fault is None else saved.fault.value
     header = (_Record.OBJECT, *who, saved.attached, fault, saved.dump())
     stands = [
-        (_Record.STANDS, index, waiter.session, waiter.call_slot)
+        (_Record.QUEUED, index, waiter.session, waiter.call_slot)
         for index, queue in enumerate(saved.queues)
         for waiter in queue
     ]
@@ -305,12 +305,12 @@ class _Loader:
                 namespace.sessions, namespace.epoch = sessions, epoch
             case _Record.SESSION:
                 self._new_session(*fields)
-            case _Record.CALL_SLOT | _Record.WAIT | _Record.HANDLE | _Record.STAKE | _Record.USES:
+            case _Record.CALL_SLOT | _Record.WAIT | _Record.HANDLE | _Record.HOLDING | _Record.USES:
                 assert self._session is not None
                 self._links.append((self._session, record))
             case _Record.OBJECT:
                 self._new_object(*fields)
-            case _Record.STANDS:
+            case _Record.QUEUED:
                 assert self._object is not None
                 index, session, call_slot = fields
                 self._stands.append((self._object, index, session, call_slot))
@@ -379,8 +379,8 @@ class _Loader:
             case _Record.HANDLE, [handle, number, failure]:
                 refusal = _refusal(failure)
                 session.handles[handle] = refusal if refusal is not None else self._objects[number]
-            case _Record.STAKE, [number]:
-                session.stakes[number] = self._objects[number]
+            case _Record.HOLDING, [number]:
+                session.holdings[number] = self._objects[number]
             case _, [name]:
                 session.namespaces[name] = None
             case _:

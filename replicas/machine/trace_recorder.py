@@ -41,7 +41,7 @@ class Recording:
         if mark == self._mark or len(self._changes) >= CHANGES_MAX:
             return
         self._mark = mark
-        there = dict.fromkeys((*holders, *(known.standing() if known else ())))
+        there = dict.fromkeys((*holders, *(known.all_waiters() if known else ())))
         for party in [party for party in self._open if party not in there]:
             self._changes.append({"span": self._open.pop(party), "at_us": now_us})
         for party in [party for party in there if party not in self._open]:

@@ -104,7 +104,7 @@ class Graph:
                 parts += [dict.fromkeys(component) for component in components if len(component) > 1]
         return found
 
-    def stands(self, deadlock: Collection[Node]) -> bool:
+    def persists(self, deadlock: Collection[Node]) -> bool:
         """Whether it is still one: the state goes on between steps, and after them."""
         for node in islice(deadlock, CHECKED_MAX):
             successors = dict.fromkeys(self._successors(node))

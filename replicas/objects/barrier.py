@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, operation
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Barrier"]
@@ -39,8 +39,8 @@ class Barrier(Replicated):
 
     kind = "Barrier"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if len(arguments) != 1 or type(arguments[0]) is not int:
             raise Refused("type", "Barrier() takes the number of its parties")
         # Invariants: runner is not None exactly when ACTING, and its session is alive. The entrance is empty unless
@@ -124,7 +124,7 @@ class Barrier(Replicated):
     def _act(self, runner: Waiter) -> None:
         self.phase = ACTING
         self.runner = runner.session
-        self.host.stake(runner.session, self)
+        self.machine.add_holder(runner.session, self)
         runner.leave()
         runner.answer((runner.payload[0], True))
 
@@ -135,7 +135,7 @@ class Barrier(Replicated):
     def _end_action(self, *, ok: bool) -> None:
         assert self.phase == ACTING
         assert self.runner is not None
-        self.host.unstake(self.runner, self)
+        self.machine.remove_holder(self.runner, self)
         well = ok and not self.doomed
         self.phase, self.runner, self.doomed = FILLING, None, False
         if well:
@@ -208,7 +208,7 @@ class Barrier(Replicated):
     def is_initial(self) -> bool:
         return self.phase == FILLING
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         phase = ("filling", "acting", "broken")[self.phase]
         return {"phase": phase, "parties": self.parties, "arrived": self._waiting_count()}
 

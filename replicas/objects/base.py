@@ -7,8 +7,8 @@ A replicated object is an ordinary Python class:
     class Counter(Replicated):
         kind = "Counter"
 
-        def __init__(self, host: Host, *arguments: Any) -> None:
-            super().__init__(host, *arguments)
+        def __init__(self, machine: Services, *arguments: Any) -> None:
+            super().__init__(machine, *arguments)
             self.count = 0
             self.waiting = WaitQueue(self)
 
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from replicas.objects.class_catalogue import Catalogue
     from replicas.objects.machine_limits import Limits
 
-__all__ = ["PARKED", "Blockers", "Caller", "Host", "Operation", "Refused", "Release", "Replicated", "operation"]
+__all__ = ["PARKED", "Blockers", "Caller", "Operation", "Refused", "Release", "Replicated", "Services", "operation"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -102,7 +102,7 @@ FITTING_MAX: Final = 64
 """Of one operation, so many combinations of types are remembered to fit; those of our own clients are a handful."""
 
 
-class Host(Protocol):
+class Services(Protocol):
     """What an object may ask of the state around it. The machine is the only one that provides it."""
 
     limits: Limits
@@ -127,10 +127,10 @@ class Host(Protocol):
     def refuse(self, waiter: Waiter, refusal: Refused) -> None:
         """The parked call raises `refusal`."""
 
-    def stake(self, session: int, holding: Replicated) -> None:
+    def add_holder(self, session: int, holding: Replicated) -> None:
         """`session` has something in `holding`, which is to hear of the session's end."""
 
-    def unstake(self, session: int, holding: Replicated) -> None:
+    def remove_holder(self, session: int, holding: Replicated) -> None:
         """It has nothing there any more."""
 
     def touch(self, other: Replicated) -> None:
@@ -163,7 +163,7 @@ class Host(Protocol):
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 
-    def tell_leader(self, concerned: Replicated, word: int, about: Any) -> None:
+    def notify_host(self, concerned: Replicated, tag: int, about: Any) -> None:
         """Something has happened that the host of a user's object is to hear of."""
 
 
@@ -192,7 +192,7 @@ class Operation:
     fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
     """Types of arguments that were found to fit: a short-cut, and no part of any state."""
 
-    def misfit(self, arguments: tuple[Any, ...]) -> str | None:
+    def argument_error(self, arguments: tuple[Any, ...]) -> str | None:
         """What is wrong with these arguments, if anything."""
         types = (*map(type, arguments),)
         if types in self.fitting:
@@ -301,7 +301,7 @@ class Caller:
         """Let the caller wait at the end of `queue`; the operation returns what this returns."""
         waiter = Waiter(self._owner, self._operation, self.session, self.call_slot, self.number, thread, payload)
         queue.park(waiter)
-        self._owner.host.parked(waiter)
+        self._owner.machine.parked(waiter)
         return PARKED
 
 
@@ -342,8 +342,8 @@ class Replicated:
             if hasattr(getattr(cls, name), "__operation__")
         }
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        self.host = host
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        self.machine = machine
         self.arguments = arguments
         """As the first Attach named them; another Attach must name the same."""
         self.queues: tuple[WaitQueue, ...] = ()
@@ -451,20 +451,20 @@ class Replicated:
         return ({"session": session} for session in self.holders())
 
     def releases(self, fence: int) -> list[Release]:  # noqa: ARG002 - of a lock
-        """What its holders would say to end the holds that an operator has seen, when `sight` had that "fence"."""
+        """What its holders would say to end the holds that an operator has seen, when `summary` had that "fence"."""
         return []
 
     def blockers(self, waiter: Waiter) -> Blockers:  # noqa: ARG002 - for those that know
         """Of a waiter in one of its queues. Asked by no call, and changes nothing."""
         return Blockers()
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         """What a person who asks should see, besides holders and waiters. Plain values."""
         return {}
 
     # --- for the machine
 
-    def standing(self) -> Iterator[Waiter]:
+    def all_waiters(self) -> Iterator[Waiter]:
         """Everybody who stands in one of its queues."""
         for queue in self.queues:
             yield from queue

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.lock import Ownable
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -31,8 +31,8 @@ class Condition(Replicated):
 
     kind = "Condition"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if len(arguments) != 3 or any(type(argument) is not str for argument in arguments):
             raise Refused("type", "Condition() takes the namespace, the name and the kind of its lock")
         # A waiter's payload is (depth to restore, notified, the lock's number).
@@ -45,9 +45,9 @@ class Condition(Replicated):
     def wait(self, call: Caller, lock: int, thread: int, fence: int | None) -> Any:
         """Answers (notified, fence of the new hold)."""
         owned = self._owned(call, lock, thread, fence, "cannot wait on un-acquired lock")
-        self.host.touch(owned)
-        self.host.pin(owned)
-        self.host.pin(self)
+        self.machine.touch(owned)
+        self.machine.pin(owned)
+        self.machine.pin(self)
         parked = call.park(self.waiting, (owned.count, False, owned.number), thread)
         owned.give_up()
         return parked
@@ -56,7 +56,7 @@ class Condition(Replicated):
     def notify(self, call: Caller, lock: int, thread: int, n: int, fence: int | None) -> None:
         """Notifies the first `n` who wait; all of them when `n` is -1."""
         owned = self._owned(call, lock, thread, fence, "cannot notify on un-acquired lock")
-        self.host.touch(owned)
+        self.machine.touch(owned)
         self._notify(len(self.waiting) if n == -1 else n)
 
     @operation(reads=True)
@@ -65,9 +65,9 @@ class Condition(Replicated):
         return len(self.waiting)
 
     def _lock(self, session: int, handle: int) -> Ownable:
-        lock = self.host.attached(session, handle)
+        lock = self.machine.attached(session, handle)
         namespace, name, kind = self.arguments
-        if not isinstance(lock, Ownable) or lock.kind != kind or self.host.find(namespace, name) is not lock:
+        if not isinstance(lock, Ownable) or lock.kind != kind or self.machine.find(namespace, name) is not lock:
             raise Refused("mismatch", f"Condition {self.name!r} is over {kind} {name!r} of {namespace!r}, not this one")
         return lock
 
@@ -88,11 +88,11 @@ class Condition(Replicated):
 
     def _lock_of(self, waiter: Waiter) -> Ownable | None:
         """The lock that the waiter gave up; None when that one was deleted (another may have its name now)."""
-        lock = self.host.numbered(waiter.payload[2])
+        lock = self.machine.numbered(waiter.payload[2])
         if lock is None:
             return None
         assert isinstance(lock, Ownable)
-        self.host.touch(lock)
+        self.machine.touch(lock)
         return lock
 
     def _back_to_lock(self, waiter: Waiter) -> None:
@@ -107,8 +107,8 @@ class Condition(Replicated):
     def _unpin(self, waiter: Waiter) -> None:
         lock = self._lock_of(waiter)
         if lock is not None:
-            self.host.unpin(lock)
-        self.host.unpin(self)
+            self.machine.unpin(lock)
+        self.machine.unpin(self)
 
     # --- hooks of `Replicated`
 
@@ -119,11 +119,11 @@ class Condition(Replicated):
         return (None,) if self._lock(session, handle).is_held_as(session, thread, fence) else None
 
     def reacquired(self, waiter: Waiter, fence: int) -> None:
-        self.host.touch(self)
+        self.machine.touch(self)
         self._unpin(waiter)
         if waiter.payload[1]:
             if waiter.session not in self.unheard:
-                self.host.stake(waiter.session, self)
+                self.machine.add_holder(waiter.session, self)
             self.unheard.setdefault(waiter.session, {})[waiter.call_slot] = None
         waiter.answer((waiter.payload[1], fence))
 
@@ -132,7 +132,7 @@ class Condition(Replicated):
         call_slots.pop(call_slot, None)
         if session in self.unheard and not call_slots:
             del self.unheard[session]
-            self.host.unstake(session, self)
+            self.machine.remove_holder(session, self)
 
     def session_ended(self, session: int) -> None:
         self._notify(len(self.unheard.pop(session, ())))
@@ -141,7 +141,7 @@ class Condition(Replicated):
         return tuple(self.unheard)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        lock = self.host.numbered(waiter.payload[2])  # notified or not, it needs that back
+        lock = self.machine.numbered(waiter.payload[2])  # notified or not, it needs that back
         return Blockers() if lock is None else lock.blockers(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, operation
 from replicas.objects.wait_queue import WaitQueue
 
 __all__ = ["Event"]
@@ -18,8 +18,8 @@ class Event(Replicated):
 
     kind = "Event"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if arguments:
             raise Refused("type", "Event() takes no arguments")
         # Invariant: nobody waits while the flag is set.
@@ -51,7 +51,7 @@ class Event(Replicated):
     def is_initial(self) -> bool:
         return not self.flag
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         return {"set": self.flag}
 
     def dump(self) -> tuple[Any, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import PARKED, Caller, Host, Operation, Refused, Replicated, operation
+from replicas.objects.base import PARKED, Caller, Operation, Refused, Replicated, Services, operation
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Keepable"]
@@ -22,8 +22,8 @@ class Keepable(Replicated):
 
     excludes = True
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         self.waiting = WaitQueue(self)
 
     @operation(since=3)
@@ -42,7 +42,7 @@ class Keepable(Replicated):
         self.kept = 0
         self._come_back(held, lost=lost)
         for waiter in deferred:
-            self.host.touch_session(waiter.session)
+            self.machine.touch_session(waiter.session)
             call = Caller(self, waiter.operation, waiter.session, waiter.call_slot, waiter.number)
             try:
                 answer = waiter.operation.function(self, call, *waiter.payload)
@@ -54,7 +54,7 @@ class Keepable(Replicated):
 
     def _recall(self) -> None:
         (keeper,) = self.holders()
-        self.host.recall(keeper, self.kept)
+        self.machine.recall(keeper, self.kept)
 
     # --- hooks of `Replicated`
 

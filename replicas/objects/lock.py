@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, Release, operation
+from replicas.objects.base import Blockers, Caller, Refused, Release, Services, operation
 from replicas.objects.keepable import Keepable
 from replicas.objects.wait_queue import Waiter
 
@@ -24,8 +24,8 @@ class Ownable(Keepable):
     _foreseen = 0
     """No part of the state: the fence whose release this replica has answered early."""
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if arguments:
             raise Refused("type", f"{self.kind}() takes no arguments")
         # Invariants: the holder's session is alive. bool(waiting) implies that there is a holder. count > 0 exactly
@@ -52,7 +52,7 @@ class Ownable(Keepable):
     @operation(undo=True, takes=True, since=3)
     def keep(self, call: Caller, token: int) -> Any:
         """Waits for its turn as `acquire` does, and answers the fence; False: others know the lock, or want it."""
-        if not token or not self.host.is_alone(call.session, self):
+        if not token or not self.machine.is_alone(call.session, self):
             return False
         if self.owner is not None:
             return call.park(self.waiting, (0,), token)
@@ -73,7 +73,9 @@ class Ownable(Keepable):
 
     def _is_keeping_refused(self, waiter: Waiter) -> bool:
         """Of the first in line, who has left it."""
-        return waiter.operation.name == "keep" and (bool(self.waiting) or not self.host.is_alone(waiter.session, self))
+        return waiter.operation.name == "keep" and (
+            bool(self.waiting) or not self.machine.is_alone(waiter.session, self)
+        )
 
     # --- for a Condition over this lock
 
@@ -110,16 +112,16 @@ class Ownable(Keepable):
 
     def _take(self, session: int, thread: int, count: int) -> int:
         assert self.owner is None
-        fence = self.host.next_fence()
+        fence = self.machine.next_fence()
         assert fence > self.fence, "fences increase"
         self.owner, self.thread, self.count, self.fence = session, thread, count, fence
-        self.host.stake(session, self)
+        self.machine.add_holder(session, self)
         return fence
 
     def _pass_on(self) -> None:
         """The holder holds it no more: the first in line does, if anybody waits."""
         assert self.owner is not None
-        self.host.unstake(self.owner, self)
+        self.machine.remove_holder(self.owner, self)
         self.owner, self.thread, self.count = None, 0, 0
         waiter = self.waiting.unpark()
         while waiter is not None and self._is_keeping_refused(waiter):
@@ -178,7 +180,7 @@ class Ownable(Keepable):
     def is_initial(self) -> bool:
         return self.owner is None
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         if self.kept:
             return {"fence": self.fence, "thread": 0, "count": 0, "kept": True}
         return {"fence": self.fence, "thread": self.thread, "count": self.count}

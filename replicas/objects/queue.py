@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final, cast
 
 from dthreading.wire.limits import NESTING_MAX
 from dthreading.wire.vouchers import is_voucher
-from replicas.objects.base import Blockers, Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.deliveries import COUNT, FORGET, KEEP, Deliveries
 from replicas.objects.parcels import Parcels
 from replicas.objects.stores import Entry, Fifo, Lifo, Sorted, Store
@@ -68,8 +68,8 @@ class SimpleQueue(Replicated):
     kind = "SimpleQueue"
     store_class: ClassVar[type[Store]] = Fifo
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         self.maxsize, redeliver = self._check_arguments(arguments)
         self.stored: dict[int, int] = {}
         # Invariants: bool(getters) implies that the store is empty. bool(putters) implies that it is full.
@@ -97,8 +97,8 @@ class SimpleQueue(Replicated):
         """`priority` orders a PriorityQueue: plain values that compare with `<`."""
         if self.is_shutdown:
             raise Refused("shutdown")
-        if len(item) > self.host.limits.item_bytes_max:
-            limit = self.host.limits.item_bytes_max
+        if len(item) > self.machine.limits.item_bytes_max:
+            limit = self.machine.limits.item_bytes_max
             raise Refused("limit", f"an item of {len(item)} bytes; the group allows {limit} (item_bytes_max)")
         priority = self.check_priority(priority)
         if self._is_full():
@@ -148,7 +148,7 @@ class SimpleQueue(Replicated):
         if not is_voucher(voucher):
             raise Refused("value", "that is no voucher")
         self.parcels.add(call.session, voucher, index, part)
-        self.host.stake(call.session, self)
+        self.machine.add_holder(call.session, self)
 
     @operation(reads=True, since=PARCELS_SINCE)
     def part(self, call: Caller, voucher: bytes, index: int) -> bytes | None:
@@ -175,7 +175,7 @@ class SimpleQueue(Replicated):
 
     def _check_parts(self, item: bytes) -> None:
         """A voucher comes in once, and behind its parts."""
-        if is_voucher(item) and self.host.limits.machine_version >= PARCELS_SINCE:
+        if is_voucher(item) and self.machine.limits.machine_version >= PARCELS_SINCE:
             parcel = self.parcels.of(item)
             if parcel is None or parcel.is_put:
                 raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
@@ -227,7 +227,7 @@ class SimpleQueue(Replicated):
 
     def _hand(self, session: int, call_slot: int, thread: int, entry: Entry) -> None:
         if session not in self.deliveries:
-            self.host.stake(session, self)
+            self.machine.add_holder(session, self)
         if self.parcels.of(entry[2]) is not None:
             call_slot = _call_slot_of(entry[2])
             self._pass(entry[2], session)
@@ -294,7 +294,7 @@ class SimpleQueue(Replicated):
         if operation == "offer":
             self._take_out(*answer)
             return
-        if is_voucher(answer) and self.host.limits.machine_version >= PARCELS_SINCE:
+        if is_voucher(answer) and self.machine.limits.machine_version >= PARCELS_SINCE:
             call_slot = _call_slot_of(answer)
         entries = self.deliveries.taken_back(session, call_slot)
         self._no_longer_kept(entries)
@@ -308,7 +308,7 @@ class SimpleQueue(Replicated):
 
     def _unstake_if_done(self, session: int) -> None:
         if session not in self.deliveries and not (self.parcels and self.parcels.kept_by(session)):
-            self.host.unstake(session, self)
+            self.machine.remove_holder(session, self)
 
     def session_ended(self, session: int) -> None:
         entries, lost = self.deliveries.ended(session)
@@ -335,7 +335,7 @@ class SimpleQueue(Replicated):
             return False
         return not len(self.store) and not self.deliveries.takers and not self.unfinished and not self.is_shutdown
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         return {"size": len(self.store), "maxsize": self.maxsize, "unfinished": self.unfinished}
 
     def dump(self) -> tuple[Any, ...]:
@@ -366,8 +366,8 @@ class Queue(SimpleQueue):
 
     kind = "Queue"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         self.joiners = WaitQueue(self)
 
     def _check_arguments(self, arguments: tuple[Any, ...]) -> tuple[int, bool]:

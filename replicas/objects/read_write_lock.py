@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, Release, Replicated, operation
+from replicas.objects.base import Blockers, Caller, Refused, Release, Replicated, Services, operation
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["ReadWriteLock"]
@@ -34,8 +34,8 @@ class ReadWriteLock(Replicated):
     since = 3
     excludes = True
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if arguments:
             raise Refused("type", "ReadWriteLock() takes no arguments")
         # Invariants: while a hold writes, all holds are one thread's. The first who waits does not fit.
@@ -74,9 +74,9 @@ class ReadWriteLock(Replicated):
         return not (self.holds if writes else self.writing)
 
     def _grant(self, session: int, hold: Hold) -> int:
-        fence = self.host.next_fence()
+        fence = self.machine.next_fence()
         if session not in self.holds:
-            self.host.stake(session, self)
+            self.machine.add_holder(session, self)
         self.load_row((session, fence, *hold))
         return fence
 
@@ -88,7 +88,7 @@ class ReadWriteLock(Replicated):
         self.writing -= hold.writes
         if not self.holds[session]:
             del self.holds[session]
-            self.host.unstake(session, self)
+            self.machine.remove_holder(session, self)
         self._let_in()
         return True
 
@@ -133,7 +133,7 @@ class ReadWriteLock(Replicated):
     def title(self, waiter: Waiter) -> str:
         return f"{_side(waiter.payload)}.acquire"
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         return {"fence": max(map(max, self.holds.values()), default=0)}
 
     def is_initial(self) -> bool:

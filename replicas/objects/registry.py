@@ -13,7 +13,7 @@ from typing import Final
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.objects import KINDS
-from replicas.objects.base import Host, Refused, Replicated
+from replicas.objects.base import Refused, Replicated, Services
 from replicas.objects.usage import NOWHERE, Usage
 
 __all__ = ["GONE", "Namespace", "Registry"]
@@ -41,8 +41,8 @@ class Namespace:
 class Registry:
     """All objects of the state."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, machine: Services) -> None:
+        self._machine = machine
         self.objects: dict[tuple[str, str], Replicated] = {}
         self.numbers: dict[int, Replicated] = {}
         """The same by their numbers, in the order in which they were made."""
@@ -72,7 +72,7 @@ class Registry:
         """
         if wanted.lifetime not in _LIFETIMES:
             raise Refused("value", f"{wanted.lifetime} is no lifetime")
-        if wanted.kind not in KINDS or KINDS[wanted.kind].since > self._host.limits.machine_version:
+        if wanted.kind not in KINDS or KINDS[wanted.kind].since > self._machine.limits.machine_version:
             raise Refused("type", f"{wanted.kind[:OP_BYTES_MAX]!r} is no kind of object that these replicas know")
         if wanted.lifetime == Lifetime.NAMED and (wanted.namespace, wanted.name) in self.moved:
             wanted = wanted._replace(namespace=self.namespace_of(wanted.namespace, wanted.name))
@@ -82,19 +82,19 @@ class Registry:
         elif found.kind != wanted.kind or not found.admit(wanted.arguments):
             raise Refused("mismatch", _mismatch(found, wanted))
         elif wanted.lifetime < found.lifetime:
-            self._host.touch(found)
+            self._machine.touch(found)
             self._outlive(found, wanted.lifetime)
-        self._host.touch(found)
+        self._machine.touch(found)
         found.attached += 1
         return found
 
     def _make(self, wanted: Attach) -> Replicated:
-        limit = self._host.limits.name_bytes_max
+        limit = self._machine.limits.name_bytes_max
         if len(wanted.name.encode()) > limit or len(wanted.namespace.encode()) > limit:
             raise Refused("limit", f"a name or namespace of more than {limit} bytes (name_bytes_max)")
         if not wanted.create:
             raise Refused("gone", f"{wanted.kind} {wanted.name!r} has ended with the last session that used it")
-        made = KINDS[wanted.kind](self._host, *wanted.arguments)
+        made = KINDS[wanted.kind](self._machine, *wanted.arguments)
         self.made += 1
         made.number = self.made
         made.namespace, made.name, made.lifetime = wanted.namespace, wanted.name, wanted.lifetime
@@ -118,7 +118,7 @@ class Registry:
         is_taken = (to, name) in self.objects or (to, name) in self.moved  # the latter would lead in a circle
         if found is None or found.lifetime != Lifetime.NAMED or is_taken:
             return
-        self._host.touch(found)
+        self._machine.touch(found)
         del self.objects[namespace, name]
         self._discount(found)
         found.namespace = to
@@ -162,7 +162,7 @@ class Registry:
 
     def release(self, released: Replicated) -> None:
         """One attachment or pin less."""
-        self._host.touch(released)
+        self._machine.touch(released)
         assert released.attached > 0
         released.attached -= 1
         self.suspect(released)
@@ -184,9 +184,9 @@ class Registry:
 
     def drop(self, dropped: Replicated) -> None:
         """It is no more. Nobody waits at it."""
-        self._host.touch(dropped)
+        self._machine.touch(dropped)
         for session in tuple(dropped.holders()):
-            self._host.unstake(session, dropped)
+            self._machine.remove_holder(session, dropped)
         dropped.fault = GONE
         dropped.dropped()
         del self.objects[dropped.namespace, dropped.name]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Host, Refused, operation
+from replicas.objects.base import Blockers, Caller, Refused, Services, operation
 from replicas.objects.keepable import Keepable
 from replicas.objects.wait_queue import Waiter
 
@@ -25,8 +25,8 @@ class Semaphore(Keepable):
 
     kind = "Semaphore"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         if len(arguments) != 1 or type(arguments[0]) is not int:
             raise Refused("type", f"{self.kind}() takes its initial value")
         if arguments[0] < 0:
@@ -90,7 +90,7 @@ class Semaphore(Keepable):
             return
         count = self.taken.get(session, 0)
         if not count:
-            self.host.stake(session, self)
+            self.machine.add_holder(session, self)
         self.taken[session] = count + n
 
     def _gave(self, session: int, n: int) -> None:
@@ -100,12 +100,12 @@ class Semaphore(Keepable):
         if left < 0:
             self.is_counter = True
             for other in (session, *self.taken):
-                self.host.unstake(other, self)
+                self.machine.remove_holder(other, self)
             self.taken.clear()
         elif left:
             self.taken[session] = left
         else:
-            self.host.unstake(session, self)
+            self.machine.remove_holder(session, self)
 
     def _undo_grant(self, session: int) -> None:
         try:
@@ -127,7 +127,7 @@ class Semaphore(Keepable):
         return call.park(self.waiting, None, token) if self.taken else self._begin_keeping(call.session, token)
 
     def _may_keep(self, session: int) -> bool:
-        return not self.is_counter and self.host.is_alone(session, self)
+        return not self.is_counter and self.machine.is_alone(session, self)
 
     def _begin_keeping(self, session: int, token: int) -> int:
         self._take(session, self.available)
@@ -180,9 +180,9 @@ class Semaphore(Keepable):
     def is_initial(self) -> bool:
         return self.available == self.arguments[0] and not self.taken
 
-    def sight(self) -> dict[str, Any]:
-        sight = {"value": self.available, "initial": self.arguments[0], "counter": self.is_counter}
-        return sight | {"kept": True} if self.kept else sight
+    def summary(self) -> dict[str, Any]:
+        summary = {"value": self.available, "initial": self.arguments[0], "counter": self.is_counter}
+        return summary | {"kept": True} if self.kept else summary
 
     def dump(self) -> tuple[Any, ...]:
         return (self.available, self.is_counter, *((self.kept, self.undone) if self.kept else ()))

@@ -15,13 +15,13 @@ from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replicas.classes.host_messages import LEFT, Change, Key, Step, Stored, Word, unpack
-from replicas.objects.base import PARKED, Caller, Host, Refused, Replicated, operation
+from replicas.classes.host_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
+from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
 from replicas.objects.class_catalogue import Definition
 from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
-__all__ = ["Ran", "UserObject", "is_asked", "key_of", "outdated"]
+__all__ = ["Ran", "UserObject", "is_at_guard", "key_of", "outdated"]
 
 ROW_BYTES: Final = 64 * 1024
 ROW_ENTRIES: Final = 200
@@ -72,7 +72,7 @@ def key_of(waiter: Waiter) -> Key:
     return waiter.session, waiter.call_slot, waiter.number
 
 
-def is_asked(waiter: Waiter) -> bool:
+def is_at_guard(waiter: Waiter) -> bool:
     """Whether it waits at a guard, as (method, arguments). Until a host has seen it, it says whether it may, too."""
     return len(waiter.payload) == 2
 
@@ -84,8 +84,8 @@ class UserObject(Replicated):
     since = CLASSES_SINCE
     tells_parked = False
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments[:2])
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments[:2])
         if tuple(map(type, arguments)) not in {(str, bytes), (str, bytes, int, str)}:
             raise Refused("type", "an object of a user's class is made of the name of that and its arguments")
         self._wanted = arguments[2:]
@@ -126,7 +126,7 @@ class UserObject(Replicated):
     @property
     def definition(self) -> Definition:
         """Its class. Raises Refused where the group has none of that name."""
-        found = self.host.classes.find(self.namespace, self.arguments[0], ready=not self._is_former)
+        found = self.machine.classes.find(self.namespace, self.arguments[0], ready=not self._is_former)
         if found is None:
             raise Refused("class_mismatch", f"the group does not know the class {self.arguments[0]}")
         return found
@@ -154,8 +154,8 @@ class UserObject(Replicated):
         """
         self.definition  # noqa: B018 - refuses it
         if self._is_former:
-            self._note(Word.TIME, self.host.now_ms)
-            self._note(Word.CALL, (call.session, call.call_slot, call.number), method, arguments, waits, False)
+            self._note(Tag.TIME, self.machine.now_ms)
+            self._note(Tag.CALL, (call.session, call.call_slot, call.number), method, arguments, waits, False)
             self._listen_to(call.session)
         return self._park(call, (method, arguments, waits))
 
@@ -167,7 +167,7 @@ class UserObject(Replicated):
 
     def _park(self, call: Caller, payload: tuple[Any, ...]) -> Any:
         call.park(self.waiting, payload)
-        self.host.tell_leader(self, Word.CALL, next(reversed(self.waiting)))
+        self.machine.notify_host(self, Tag.CALL, next(reversed(self.waiting)))
         return PARKED
 
     @operation(reads=True)
@@ -180,7 +180,7 @@ class UserObject(Replicated):
         """Starts anew, as it was made. Those who wait go on waiting."""
         self.definition  # noqa: B018 - refuses it
         if self._is_former or self.journal:
-            self._note(Word.RESET)
+            self._note(Tag.RESET)
         else:
             self.image, self.tables, self.rows, self.is_fresh = b"", {}, [], True
             self.due_ms, self.trouble = None, ""
@@ -189,8 +189,8 @@ class UserObject(Replicated):
     def superseded(self) -> None:
         """What a host has of it is out of date: it was reset or dropped, or its class is another one."""
         if not self._is_former:
-            self.state = (self.host.applied,)
-        self.host.tell_leader(self, Word.DROP, None)
+            self.state = (self.machine.applied,)
+        self.machine.notify_host(self, Tag.DROP, None)
 
     # --- what a host is given, and what it has done
 
@@ -255,10 +255,10 @@ class UserObject(Replicated):
 
     def _step(self, waiter: Waiter, step: int, value: Any) -> None:
         if step in {Step.WAITS, Step.SENT_ON}:
-            if not is_asked(waiter):  # the line is in the order in which a host has seen them
+            if not is_at_guard(waiter):  # the line is in the order in which a host has seen them
                 waiter.leave()
                 self.waiting.park(waiter)
-                self.host.tell_parked(waiter)
+                self.machine.tell_parked(waiter)
             waiter.amend(value if step == Step.SENT_ON else waiter.payload[:2])
             return
         waiter.leave()
@@ -270,29 +270,29 @@ class UserObject(Replicated):
     def _listen_to(self, session: int) -> None:
         if session not in self.callers:
             self.callers[session] = None
-            self.host.stake(session, self)
+            self.machine.add_holder(session, self)
 
     # --- entries of machine version 2, whose replicas ran each method themselves
 
     @property
     def _is_former(self) -> bool:
-        return self.host.limits.machine_version < HOSTS_SINCE
+        return self.machine.limits.machine_version < HOSTS_SINCE
 
     def _note(self, *event: Any) -> None:
         if not self.journal:
             self.is_fresh = False
-            self.journal += [(Word.WAITING, key_of(one), *one.payload) for one in self.waiting if is_asked(one)]
-        known = self.host.classes.find(self.namespace, self.arguments[0])
+            self.journal += [(Tag.WAITING, key_of(one), *one.payload) for one in self.waiting if is_at_guard(one)]
+        known = self.machine.classes.find(self.namespace, self.arguments[0])
         if known is not None and known.data != self._journal_program:
             self._journal_program = known.data
-            self.journal.append((Word.CLASS, known.version, known.data))
+            self.journal.append((Tag.CLASS, known.version, known.data))
             if known.has_timers:
-                self.host.timed[self.number] = self
+                self.machine.timed[self.number] = self
         self.journal.append(event)
 
     def told_time(self) -> None:
         """The log has told the time, and something may have been due."""
-        self._note(Word.TIME, self.host.now_ms)
+        self._note(Tag.TIME, self.machine.now_ms)
 
     # --- other hooks of `Replicated`
 
@@ -306,22 +306,22 @@ class UserObject(Replicated):
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
         if self._is_former:
-            self._note(Word.GONE, key_of(waiter))
+            self._note(Tag.GONE, key_of(waiter))
         elif self.journal:
-            self.journal.append((Word.GONE, key_of(waiter)))
+            self.journal.append((Tag.GONE, key_of(waiter)))
             self.superseded()
-        self.host.tell_leader(self, Word.GONE, key_of(waiter))
+        self.machine.notify_host(self, Tag.GONE, key_of(waiter))
 
     def session_ended(self, session: int) -> None:
         del self.callers[session]
         if self._is_former:
-            self._note(Word.LEFT, session)
+            self._note(Tag.LEFT, session)
         else:
             self.missed.append(session)
-            self.host.tell_leader(self, Word.LEFT, session)
+            self.machine.notify_host(self, Tag.LEFT, session)
 
     def dropped(self) -> None:
-        self.host.timed.pop(self.number, None)
+        self.machine.timed.pop(self.number, None)
         self.superseded()
 
     def holders(self) -> Iterable[int]:
@@ -330,7 +330,7 @@ class UserObject(Replicated):
     def is_initial(self) -> bool:
         return self.is_fresh
 
-    def sight(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         name = str(self.arguments[0])
         shown = {"kind": name.rpartition(".")[2], "class": name, "version": self.written_by[0]}
         return {**shown, "trouble": self.trouble} if self.trouble else shown
@@ -372,16 +372,16 @@ class UserObject(Replicated):
                 self._parts.append(part)
             case _Row.EVENT, *event:
                 self.journal.append(tuple(event))
-                if event[0] == Word.CLASS:
+                if event[0] == Tag.CLASS:
                     self._journal_program = event[2]
             case _:
                 self.rows.append(row)
 
     def restored(self) -> None:
         self.image, self._pieces = b"".join(self._pieces), []
-        known = self.host.classes.find(self.namespace, self.arguments[0])
+        known = self.machine.classes.find(self.namespace, self.arguments[0])
         if self._is_former and known is not None and known.has_timers and (self.journal or self.due_ms is not None):
-            self.host.timed[self.number] = self
+            self.machine.timed[self.number] = self
 
 
 def _rows(

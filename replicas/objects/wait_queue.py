@@ -47,15 +47,15 @@ class Waiter:
 
     def answer(self, value: Any) -> None:
         """The call returns `value`. The waiter must have left its queue."""
-        self.owner.host.answer(self, value)
+        self.owner.machine.answer(self, value)
 
     def refuse(self, refusal: Refused) -> None:
         """The call raises `refusal`. The waiter must have left its queue."""
-        self.owner.host.refuse(self, refusal)
+        self.owner.machine.refuse(self, refusal)
 
     def amend(self, payload: Any) -> None:
         """Replaces the payload. It is its session's, so the host hears of it first."""
-        self.owner.host.touch_session(self.session)
+        self.owner.machine.touch_session(self.session)
         self.payload = payload
 
     def leave(self) -> None:

@@ -18,7 +18,7 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from replicas.machine.audit import FORM, HEAD, PIECE, Inventory, Round, digests
+from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Audit, codec
 from replicas.paxos.consensus import Consensus
@@ -106,7 +106,7 @@ class _Slot:
     def __init__(self) -> None:
         self.accounts: dict[int, bytes | None] = {}
         """By replica; None of one that writes them differently."""
-        self.inventory: Inventory | None = None
+        self.inventory: AuditDigester | None = None
         self.due_ms = 0
 
 
@@ -134,10 +134,10 @@ class Auditor:
         self._now_ms = now_ms
         self._paxos = paxos
         self._audit_ms = audit_ms if paxos.has_peers else 0
-        self._round = Round()
+        self._round = AuditCursor()
         self._next_ms = now_ms + audit_ms
         self._last = 0  # the slot of the newest audit
-        self._open: deque[Inventory] = deque()
+        self._open: deque[AuditDigester] = deque()
         self._slots: dict[int, _Slot] = {}
         self._told: set[int] = set()  # replicas that the log was told of
         self._hunted: set[int] = set()  # those that were known to be wrong before it was known where
@@ -159,7 +159,7 @@ class Auditor:
 
     def reign(self, now_ms: int) -> None:
         """It leads from now on: what an earlier leader has left to look at, nobody knows."""
-        self._round = Round()
+        self._round = AuditCursor()
         self._next_ms = now_ms if now_ms < self._hunt_until_ms else now_ms + self._audit_ms
 
     # --- as one of all
@@ -170,7 +170,7 @@ class Auditor:
         if self.doubted:
             self._note_seen(machine, audit)
         if len(self._open) < OPEN_MAX:
-            self._open.append(Inventory(machine, audit))
+            self._open.append(AuditDigester(machine, audit))
             self.busy = True
 
     def _note_seen(self, machine: Machine, audit: Audit) -> None:
@@ -266,7 +266,7 @@ class Auditor:
         self._doubt = _of_this(self._paxos.replica, names, slot)
 
 
-def _named(parts: list[int], inventory: Inventory) -> str:
+def _named(parts: list[int], inventory: AuditDigester) -> str:
     # What has a name comes first: the head differs as a rule because something else does.
     names = [inventory.name(part) for part in sorted(parts, key=lambda part: (part <= 0, part))]
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
@@ -292,7 +292,7 @@ def _of_another(replica: int, names: str, slot: int) -> str:
     )
 
 
-def _undecided(replicas: list[int], members: int, parts: list[int], inventory: Inventory) -> str:
+def _undecided(replicas: list[int], members: int, parts: list[int], inventory: AuditDigester) -> str:
     return (
         f"the states of {_replicas(replicas)} differ in {_named(parts, inventory)}, as it was in slot {inventory.slot},"
         f" and no majority of the {members} members says which one is right: they go on; start the members that are"

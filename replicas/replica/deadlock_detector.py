@@ -118,7 +118,7 @@ class DeadlockDetector:
 
     def shown(self) -> list[ShownDeadlock]:
         """Those that there are now, for an operator."""
-        return [self._shown(one, _ALL_RIGHTS) for one in self._found[:LISTED_MAX] if one.graph.stands(one.nodes)]
+        return [self._shown(one, _ALL_RIGHTS) for one in self._found[:LISTED_MAX] if one.graph.persists(one.nodes)]
 
     def _look(self, machine: Machine) -> Iterator[None]:
         graph = Graph(machine)
@@ -141,8 +141,8 @@ class DeadlockDetector:
         """Who is first in a line as at the last look, where a client of ours holds something and waits itself."""
         former, self._fronts = self._fronts, {}
         ours = map(machine.sessions.get, self._hosting.sessions)
-        for session in [one for one in ours if one is not None and one.stakes and one.waits]:
-            for held in tuple(session.stakes.values()):
+        for session in [one for one in ours if one is not None and one.holdings and one.waits]:
+            for held in tuple(session.holdings.values()):
                 self._fronts |= {line: next(iter(line)) for line in held.queues if line}
                 yield
         return [first for line, first in self._fronts.items() if former.get(line) is first]
@@ -188,7 +188,7 @@ class DeadlockDetector:
                 if victim is None and members[waiter].wait.raises:
                     victim = waiter
                 yield
-            if found.graph.stands(found.nodes) and any(waiter not in self._counted for waiter in found.waiters):
+            if found.graph.persists(found.nodes) and any(waiter not in self._counted for waiter in found.waiters):
                 self._counted |= dict.fromkeys(found.waiters)
                 self.count += 1
             for session, own in calls.items():
@@ -199,7 +199,7 @@ class DeadlockDetector:
                 )
                 word = Deadlocked(session, tuple(own), raising, "")
                 if (connection, word) not in told:
-                    if not found.graph.stands(found.nodes):
+                    if not found.graph.persists(found.nodes):
                         break
                     text = "\n".join(in_words(self._shown(found, self._rights.get(connection, _ALL_RIGHTS))))
                     self._output.to_clients.append((connection, word._replace(text=text)))

@@ -13,11 +13,11 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
-from replicas.classes.host_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Word
+from replicas.classes.host_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Tag
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.machine_limits import HOSTS_SINCE
-from replicas.objects.user_object import Ran, UserObject, is_asked, key_of
+from replicas.objects.user_object import Ran, UserObject, is_at_guard, key_of
 from replicas.replica.timers import Timers
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ class Executor:
         call_slot = session.call_slots.get(call.call_slot)
         if call_slot is not None and (call_slot.number >= call.number or call_slot.waiter is not None):
             return False
-        if known.operations[call.operation].misfit(call.arguments) is not None:
+        if known.operations[call.operation].argument_error(call.arguments) is not None:
             return False
         run, key = self._run_of(known), (call.session, call.call_slot, call.number)
         if key in run.calls:
@@ -168,14 +168,14 @@ class Executor:
             return
         runs = {}
         for known, word, about in effects.news:
-            if word == Word.CALL and about.queue is None:  # the same entry has answered it
+            if word == Tag.CALL and about.queue is None:  # the same entry has answered it
                 continue
             assert isinstance(known, UserObject)
             run = runs[known.number] = self._run_of(known)
-            if word == Word.DROP:
+            if word == Tag.DROP:
                 self._stop(run)
                 run.due_ms, run.rests_until_ms = run.known.due_ms, 0
-            elif word != Word.CALL:
+            elif word != Tag.CALL:
                 self._say(run, word, about)
             elif key_of(about) not in run.calls:
                 self._ask(run, key_of(about), about.payload)
@@ -259,7 +259,7 @@ class Executor:
             if run.due_ms is not None and self._is_due(run):
                 self._ring(run)
             waits = len(arguments) == 2 or arguments[2]
-            self._say(run, Word.CALL, key, arguments[0], arguments[1], waits, is_read)
+            self._say(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
 
     def _say(self, run: _Run, word: int, *about: Any) -> None:
         """To its host, if it has one: the next one hears all that matters when it loads the object."""
@@ -273,7 +273,7 @@ class Executor:
         is_due = self._is_due(run)
         if is_due or (run.asks_ms is not None and run.asks_ms <= self.now_ms):
             run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host says them anew
-            self._say(run, Word.RING, is_due)
+            self._say(run, Tag.RING, is_due)
 
     def _go_on(self, run: _Run) -> None:
         """Gives it to a host if there is something to do, and sets its alarm."""
@@ -305,7 +305,7 @@ class Executor:
             definition = known.definition
         except Refused as refusal:
             run.due_ms = None
-            unseen = [*run.calls, *(key_of(waiter) for waiter in known.waiting if not is_asked(waiter))]
+            unseen = [*run.calls, *(key_of(waiter) for waiter in known.waiting if not is_at_guard(waiter))]
             run.poison |= dict.fromkeys(unseen, (refusal.code, refusal.message))
             self._refuse(run)
             return
@@ -315,9 +315,9 @@ class Executor:
         run.number, run.used_ms = next(self._numbers), self.now_ms
         host.runs[run.number] = run
         self._idle.set(known.number, self.now_ms + IDLE_MS)
-        self._say(run, Word.LOAD, *known.for_host())
+        self._say(run, Tag.LOAD, *known.for_host())
         for session in known.missed:
-            self._say(run, Word.LEFT, session)
+            self._say(run, Tag.LEFT, session)
         self._ring(run)
         for key, one in run.calls.items():
             if known.waiting.find(*key) is None:
@@ -336,7 +336,7 @@ class Executor:
         host = run.host
         if host is None:
             return
-        self._say(run, Word.DROP)
+        self._say(run, Tag.DROP)
         del host.runs[run.number]
         self._part(run)
         if not host.runs and (self._open.get(host.environment) is not host or self.now_ms >= run.used_ms + IDLE_MS):
@@ -415,7 +415,7 @@ class Executor:
                 if counts and step == Step.REFUSED:
                     run.poison.pop(key, None)
                 elif step == Step.WAITS and run.known.waiting.find(*key) is None:  # its withdrawal was first
-                    self._say(run, Word.GONE, key)
+                    self._say(run, Tag.GONE, key)
         if counts and seen is not None:
             self._show(run, seen)
         elif counts or seen is not None:

@@ -50,9 +50,9 @@ class GracePeriod:
         since_ms = now_ms if before is None else before[0]
         if before is None and not (is_here and is_marked(session.nonce)):
             return False  # clients of version 0.1.0 never ask whether they were spared
-        if max(len(self.spared), len(session.stakes) + len(session.waits)) >= SPARED_MAX:
+        if max(len(self.spared), len(session.holdings) + len(session.waits)) >= SPARED_MAX:
             return False
-        objects = [*session.stakes.values()]
+        objects = [*session.holdings.values()]
         if now_ms - since_ms >= SPARED_MS_MAX or not any(one.excludes for one in objects):
             return False
         for waiter in session.waits.values():

@@ -67,7 +67,7 @@ def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
 
 
 def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str, float]]) -> None:
-    """Adds to what `sight` says of objects which of their methods take long."""
+    """Adds to what `summary` says of objects which of their methods take long."""
     running = {(known.namespace, known.name): {"method": method, "for_s": seconds} for known, method, seconds in slow}
     for shown in objects:
         if (place := (shown["namespace"], shown["name"])) in running:
@@ -102,7 +102,7 @@ class Observer:
         return [machine.describe("sessions", (session,))[0] for session in silent[: min(most, OBJECTS_LISTED_MAX)]]
 
     def complete(self, value: Any) -> None:
-        """Adds that to what `sight` says of objects or sessions."""
+        """Adds that to what `summary` says of objects or sessions."""
         for known in value if isinstance(value, list) else ():
             for party in (*known.get("holders", ()), *known.get("waiters", ()), known):
                 self._add(party)

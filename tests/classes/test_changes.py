@@ -208,6 +208,6 @@ def test_what_fails_by_itself_is_told_once_and_tried_again(tables: Tables, capsy
     entries = len(tables.log)
     for _ in range(5):
         tables.go_on(1)
-    assert "KeyError: 'missing'" in tables.object("it").sight()["trouble"]
+    assert "KeyError: 'missing'" in tables.object("it").summary()["trouble"]
     assert capsys.readouterr().err.count("KeyError") == 1
     assert len(tables.log) == entries

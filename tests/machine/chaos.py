@@ -225,7 +225,7 @@ def check(machine: Machine) -> None:
                 assert (waiter.session, waiter.call_slot) not in standing, "a waiter stands in exactly one queue"
                 standing[waiter.session, waiter.call_slot] = waiter
         for holder in known.holders():
-            assert known.number in machine.sessions[holder].stakes, "a holder's session is alive and will tell its end"
+            assert known.number in machine.sessions[holder].holdings, "a holder's session is alive and lists it"
         _check_object(known)
     waits = {
         (session.id, call_slot): waiter
@@ -240,7 +240,7 @@ def check(machine: Machine) -> None:
             assert session.call_slots[call_slot].reply is None
         for number, call_slot_ in session.call_slots.items():
             assert (call_slot_.waiter is not None) == (number in session.waits)
-        for holding in session.stakes.values():
+        for holding in session.holdings.values():
             assert session.id in holding.holders()
             assert objects[holding.namespace, holding.name] is holding
         for meaning in session.handles.values():

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from replicas.machine import log_commands
-from replicas.machine.audit import FORM, HEAD, PIECE, Inventory, Round, digests
+from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
 from replicas.machine.core import Machine
 from tests.machine.chaos import Chaos
 from tests.machine.harness import Bench
@@ -23,7 +23,7 @@ def whole(machine: Machine) -> dict[int, bytes]:
         tuple((id, tuple(session.handles)) for id, session in machine.sessions.items()),
         tuple(machine.registry.numbers),
     )
-    inventory = Inventory(machine, audit)
+    inventory = AuditDigester(machine, audit)
     while not inventory.step(1 << 16):
         pass
     return digests(inventory.parts)
@@ -75,7 +75,7 @@ def rotten(bench: Bench) -> dict[str, Any]:
         "a lease's epoch": lambda: setattr(machine.sessions[bob.id], "epoch", 9),
         "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].call_slots.values())), "number", 77),
         "what a handle means": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
-        "a stake": machine.sessions[ann.id].stakes.clear,
+        "a stake": machine.sessions[ann.id].holdings.clear,
         "users of a namespace": lambda: setattr(machine.registry.namespaces["n"], "sessions", 1),
         "the counter of fences": lambda: setattr(machine, "fence", 0),
         "a newcomer": lambda: setattr(machine.roster, "top", 40),
@@ -143,7 +143,7 @@ def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
     for number in range(2 * PIECE):
         bench.open(f"client {number}")
     machine = bench.machine
-    round = Round()
+    round = AuditCursor()
     seen: set[int] = set()
     handles: set[int] = set()
     for _ in range(8):
@@ -152,7 +152,7 @@ def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
         assert sum(1 + len(some) for _, some in audit.sessions) <= 2 * PIECE
         seen.update(audit.objects, (-id for id, _ in audit.sessions))
         handles.update(handle for id, some in audit.sessions for handle in some if id == crowd.id)
-        inventory = Inventory(machine, audit)
+        inventory = AuditDigester(machine, audit)
         while not inventory.step(1 << 16):
             pass
         bench.do(log_commands.Delete("n", f"l{len(seen)}"))
@@ -169,12 +169,12 @@ def test_an_audit_costs_the_same_however_much_there_is() -> None:
         ann = bench.open()
         for number in range(count):
             ann.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
-        round = Round()
+        round = AuditCursor()
         round.next(bench.machine)
 
         def run() -> None:
             audit = round.next(bench.machine)
-            inventory = Inventory(bench.machine, audit)
+            inventory = AuditDigester(bench.machine, audit)
             assert inventory.step(1 << 30)
 
         return run
@@ -189,8 +189,8 @@ def test_a_large_object_is_digested_in_slices_while_it_changes() -> None:
     queue = ann.attach("Queue", "q", 0, False)
     for number in range(2000):
         queue.put(True, b"%d" % number)
-    audit = Round().next(bench.machine)
-    at_once, slowly = Inventory(bench.machine, audit), Inventory(bench.machine, audit)
+    audit = AuditCursor().next(bench.machine)
+    at_once, slowly = AuditDigester(bench.machine, audit), AuditDigester(bench.machine, audit)
     assert at_once.step(1 << 30)
     slices = 1
     while not slowly.step(1024):

@@ -16,7 +16,7 @@ from dthreading.wire.messages import Reply, Status
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.base import Caller, Host, Refused, Replicated, operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, operation
 from replicas.objects.wait_queue import Waiter, WaitQueue
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.machine.harness import Bench, Client, Handle
@@ -27,8 +27,8 @@ class Glass(Replicated):
 
     kind = "Glass"
 
-    def __init__(self, host: Host, *arguments: Any) -> None:
-        super().__init__(host, *arguments)
+    def __init__(self, machine: Services, *arguments: Any) -> None:
+        super().__init__(machine, *arguments)
         self.waiting = WaitQueue(self)
         self.breaks_in = ""
         if arguments:
@@ -48,7 +48,7 @@ class Glass(Replicated):
 
     @operation(undo=True)
     def take(self, call: Caller) -> int:
-        self.host.stake(call.session, self)
+        self.machine.add_holder(call.session, self)
         return 7
 
     @operation(reads=True)

@@ -81,7 +81,7 @@ def test_only_the_present_keeping_is_given_back(bench: Bench, ann: Client, bob: 
     lock.keep(TOKEN)
     lock.give_back(TOKEN - 1, 0)
     bob.attach("Lock", "a").give_back(TOKEN, 0)
-    assert bench.object("a").sight()["kept"]
+    assert bench.object("a").summary()["kept"]
 
 
 def test_an_undone_keep_frees_it(ann: Client) -> None:

@@ -159,7 +159,7 @@ def test_a_private_lock_may_be_dropped_while_held(bench: Bench, ann: Client) -> 
     taken = ann.last
     lock.detach()
     assert bench.object("p") is None
-    assert not bench.machine.sessions[ann.id].stakes
+    assert not bench.machine.sessions[ann.id].holdings
     twin = Machine.restore([bench.machine.dump()])
     assert twin.dump() == bench.machine.dump()
     with pytest.raises(RuntimeError, match="withdrawn"):

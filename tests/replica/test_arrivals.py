@@ -29,7 +29,7 @@ def items(group: Group) -> int:
     group.pass_ms(TTL_MS + 1_000, step_ms=100)
     machine = group.replicas[group.leader()].machine
     assert not machine.sessions
-    return sum(queue.sight()["size"] for queue in machine.registry.objects.values())
+    return sum(queue.summary()["size"] for queue in machine.registry.objects.values())
 
 
 def applied(group: Group) -> int:

@@ -58,7 +58,7 @@ class Machine:
     def items(self) -> int:
         """How many are in the queue."""
         objects = self.group.replicas[self.leader].machine.registry.objects
-        return sum(queue.sight()["size"] for queue in objects.values())
+        return sum(queue.summary()["size"] for queue in objects.values())
 
     @property
     def watched(self) -> dict[int, int]:

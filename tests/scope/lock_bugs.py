@@ -39,7 +39,7 @@ BUGS: Final = (
     Bug(
         "a lock that is given back is not passed on",
         "replicas/objects Lock.undo",
-        {"replaces": "pass_on: self.host.unstake(session, self); self.owner, self.count = None, 0"},
+        {"replaces": "pass_on: self.machine.remove_holder(session, self); self.owner, self.count = None, 0"},
         _WITHDRAWN,
     ),
     Bug("an undo gives back nothing", "replicas/machine Machine.undo", {"false": "fault"}, _WITHDRAWN),

@@ -52,7 +52,7 @@ def restore(path: Path, new: Path, address: str, say: Callable[[str], object], d
         machine = Machine.restore(backup.state())
     except (ProtocolError, RuntimeError) as error:  # the latter: of a machine version that this code does not know
         raise CannotGoOn(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
-    slot, holders = machine.applied, sum(bool(session.stakes) for session in machine.sessions.values())
+    slot, holders = machine.applied, sum(bool(session.holdings) for session in machine.sessions.values())
     ended = len(machine.sessions)
     end_sessions(machine)
     fence = fence_floor(machine.fence, max(now_s, backup.time_s))

@@ -127,7 +127,7 @@ class EmbeddedDaemon(Daemon):
             return []
         namespaces = self.core.machine.registry.namespaces
         queues = [
-            (known.kind, known.name, known.sight().get("size", 0))
+            (known.kind, known.name, known.summary().get("size", 0))
             for namespace in self._programs.ends(pid)
             if namespace in namespaces
             for known in namespaces[namespace].automatic.values()

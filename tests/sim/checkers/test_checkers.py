@@ -96,7 +96,7 @@ def _last_first(self: WaitQueue) -> Any:
 
 def _forget_the_next(self: Ownable) -> None:
     assert self.owner is not None
-    self.host.unstake(self.owner, self)
+    self.machine.remove_holder(self.owner, self)
     self.owner, self.thread, self.count = None, 0, 0
 
 

@@ -212,21 +212,21 @@ class Watch:
 def nobody_waits_for_what_is_free(machine: Machine) -> None:
     """Judged from what the replicas show to people, without any model."""
     for replicated in machine.registry.objects.values():
-        sight, kind = replicated.sight(), replicated.kind
+        summary, kind = replicated.summary(), replicated.kind
         waiting = [len(queue) for queue in replicated.queues]
         match kind:
             case "Lock" | "RLock" | "ReadWriteLock":
                 free = not list(replicated.holders())
             case "Semaphore" | "BoundedSemaphore":
-                free = sight["value"] > 0 and any(one.operation.name != "keep" for one in replicated.standing())
+                free = summary["value"] > 0 and any(one.operation.name != "keep" for one in replicated.all_waiters())
             case "Event":
-                free = sight["set"]
+                free = summary["set"]
             case "Barrier":
-                free = sight["phase"] == "broken" or waiting[0] >= sight["parties"] > 0
+                free = summary["phase"] == "broken" or waiting[0] >= summary["parties"] > 0
             case "Condition" | "Object":
                 free = False
             case _:
                 getters, putters = waiting[0], waiting[1]
-                free = bool(getters and sight["size"]) or bool(putters and sight["size"] < sight["maxsize"])
-                free = free or bool(waiting[2:] and waiting[2] and not sight["unfinished"])
-        assert not (free and any(waiting)), f"{kind} {replicated.name!r}: {waiting} wait for what is free, {sight}"
+                free = bool(getters and summary["size"]) or bool(putters and summary["size"] < summary["maxsize"])
+                free = free or bool(waiting[2:] and waiting[2] and not summary["unfinished"])
+        assert not (free and any(waiting)), f"{kind} {replicated.name!r}: {waiting} wait for what is free, {summary}"
