@@ -64,60 +64,59 @@ class Setting(NamedTuple):
 SETTINGS: Final = (
     Setting(
         "servers", SERVERS_VARIABLE, "host:port,... or unix:/path or a DNS name", "the embedded local group",
-        "Where the replicas are. A name without a port is looked up as SRV records (_dthreading._tcp.NAME). Set and"
-        " empty is an error.",
+        "The replicas. A name without a port is looked up as SRV records.",
     ),
     Setting(
-        "nameservers", "DTHREADING_NAMESERVERS", "address or address:port,...", "those of the system",
-        "Who is asked for the names of servers.",
+        "nameservers", "DTHREADING_NAMESERVERS", "address or address:port,...", "the system's",
+        "DNS servers to ask.",
     ),
     Setting(
         "namespace", "DTHREADING_NAMESPACE", "text", '"" with servers; the project or file without',
-        "Names are shared within a namespace only. Given, it is that of all objects of the program.",
+        "The scope in which names are shared.",
     ),
     Setting(
         "lease", "DTHREADING_LEASE", "seconds", "10",
-        "How long the group waits for a silent client before it gives away what that held.",
+        "How long a silent client keeps what it holds.",
     ),
     Setting(
         "patience", "DTHREADING_PATIENCE", "seconds", "2",
-        "How much longer than its timeout a timed acquire waits when the group says nothing at all.",
+        "How far a timeout is overrun while the group is silent.",
     ),
     Setting(
         "secret", "DTHREADING_SECRET_FILE", "path", "~/.config/dthreading/secret",
-        "The file that clients and replicas share: connections over TCP are refused without it.",
+        "The group's secret, or a grant.",
     ),
     Setting(
-        "tls_cert", "DTHREADING_TLS_CERT", "path", "the secret proves who this is",
-        "A certificate of your own (PEM), which replicas believe that were started with `--tls-ca`.",
+        "tls_cert", "DTHREADING_TLS_CERT", "path", "none",
+        "A client certificate (PEM), in place of the secret.",
     ),
     Setting(
         "tls_key", "DTHREADING_TLS_KEY", "path", "in the certificate's file",
         "Its key (PEM).",
     ),
     Setting(
-        "tls_ca", "DTHREADING_TLS_CA", "path", "those that the system believes",
-        "With `tls_cert`: the authority whose certificates replicas have to show (PEM).",
+        "tls_ca", "DTHREADING_TLS_CA", "path", "the system's",
+        "The authority for the replicas' certificates (PEM).",
     ),
     Setting(
-        "on_lost", "", 'a callable, "interrupt" or "exit"', "only the logger `dthreading` tells",
-        "What to do once this process's session is lost, or a release is refused after it has returned.",
+        "on_lost", "", 'a callable, "interrupt" or "exit"', "only log it",
+        "What to do when the session or a hold is lost.",
     ),
     Setting(
         "on_deadlock", "DTHREADING_ON_DEADLOCK", "warn or raise", "warn",
-        "Whether the call that has joined a deadlock last raises `Deadlock`, besides the warning.",
+        "Whether a deadlock's youngest call raises `Deadlock`.",
     ),
     Setting(
         "", NAMING_VARIABLE, "auto, warn or strict", "warn with servers, auto without",
-        "What to say of an unnamed object that other processes cannot find by name.",
+        "Whether making a private object is silent, warns or raises.",
     ),
     Setting(
         "", "DTHREADING_REDELIVER", "0 or 1", "0",
-        "Whether items whose getter's session ends before task_done() go back to the head of every Queue.",
+        "The default of `redeliver=`.",
     ),
     Setting(
         "", KEEP_VARIABLE, "0 or 1", "1",
-        "Whether a lock or semaphore that is used busily stays in its process while no other process knows it.",
+        "Whether a process keeps a busy lock that no other uses.",
     ),
 )  # fmt: skip
 

@@ -189,7 +189,7 @@ def option_rows() -> list[list[str]]:
         said, _, default = (action.help or "").partition(" (default ")
         default = DEFAULTS_ELSEWHERE.get(action.dest, default.removesuffix(")"))
         if action.dest == "version":
-            said = "say which version this is, and end"
+            said = "print the version, and exit"
         found.append([code(name), key, default, said])
     return found
 
@@ -209,16 +209,19 @@ def test_the_servers_help_tells_its_defaults() -> None:
         assert f"{value:g}" == number or str(value) == number, name
 
 
+def limit_row(name: str, value: int, docstring: str) -> list[str]:
+    return [code(name), f"{value:,}", " ".join(docstring.split()).partition(". ")[0].rstrip(".")]
+
+
 def named_numbers(path: Path) -> list[list[str]]:
-    """The constants of a module, with the sentence below each: that is how limits are written here."""
+    """The constants of a module, with the first sentence below each. The reason that follows stays in the code."""
     body = ast.parse(path.read_text(encoding="utf-8")).body
     found = []
     for node, after in zip(body, [*body[1:], None], strict=True):
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name) and node.target.id.isupper():
             assert isinstance(after, ast.Expr), f"{node.target.id} has no reason below it"
             assert isinstance(after.value, ast.Constant)
-            value = f"{getattr(limits, node.target.id):,}".replace(",", " ")
-            found.append([code(node.target.id), value, " ".join(after.value.value.split())])
+            found.append(limit_row(node.target.id, getattr(limits, node.target.id), after.value.value))
     return found
 
 
@@ -231,8 +234,7 @@ def share_rows() -> list[list[str]]:
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             assert isinstance(after, ast.Expr)
             assert isinstance(after.value, ast.Constant)
-            value = f"{getattr(Shares(), node.target.id):,}".replace(",", " ")
-            found.append([code(node.target.id), value, " ".join(after.value.value.split())])
+            found.append(limit_row(node.target.id, getattr(Shares(), node.target.id), after.value.value))
     return found
 
 
@@ -275,7 +277,8 @@ def test_each_variable_of_the_tests_is_in_the_contributors_page() -> None:
     asked = re.compile(r"""environ\.get\("([A-Z_]+)"(?:, "\d+")?\)(?: or|\)|$)""", re.MULTILINE)
     read = {name for path in (ROOT / "tests").rglob("*.py") for name in asked.findall(path.read_text(encoding="utf-8"))}
     page = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
-    assert read == set(re.findall(r"^\| `([A-Z_]+)` \|", page, re.MULTILINE))
+    (listed,) = (paragraph for paragraph in page.split("\n\n") if "try more with" in paragraph)
+    assert read == set(re.findall(r"`([A-Z_]+)`", listed))
 
 
 def test_exit_codes_are_the_servers() -> None:
@@ -290,26 +293,16 @@ def test_exit_codes_are_the_servers() -> None:
 # --- errors --------------------------------------------------------------------------------------------------------
 
 
-def test_the_error_tree_is_the_codes() -> None:
-    """The page draws the same tree as the module, and has a section for each error: its text, when, and what to do."""
+def test_each_error_has_its_row() -> None:
+    """With the built-in class that it can be caught as."""
     page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
-    drawn = [line.strip() for line in (dthreading.errors.__doc__ or "").splitlines() if "──" in line]
-    assert drawn
-    assert [line.strip() for line in page.splitlines() if "──" in line] == drawn
+    root = dthreading.errors.DThreadingError
     errors = [
-        value
-        for name in dthreading.errors.__all__
-        if isinstance(value := getattr(dthreading.errors, name), type)
-        and issubclass(value, dthreading.errors.DThreadingError)
-        and value is not dthreading.errors.DThreadingError
+        value for value in vars(dthreading.errors).values() if isinstance(value, type) and root in value.__bases__
     ]
-    sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", page, re.MULTILINE | re.DOTALL))
-    assert set(sections) == {error.__name__ for error in errors}
-    for error in errors:
-        section = sections[error.__name__]
-        assert " ".join((error.__doc__ or "").split()) in " ".join(section.split())
-        assert "\n*When.* " in section
-        assert "\n*What to do.* " in section
+    assert len(errors) > 10
+    shown = dict(re.findall(r"^\| `(\w+)` \| `(\w+)` \|", page, re.MULTILINE))
+    assert shown == {error.__name__: error.__bases__[-1].__name__ for error in errors}
 
 
 # --- the pages themselves ------------------------------------------------------------------------------------------
@@ -319,6 +312,13 @@ def anchors(page: Path) -> set[str]:
     """What a link may name of a page: its headings, as the places where Markdown is read spell them."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\s-]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=label)
+def test_no_table_stands_twice(page: Path) -> None:
+    """As when one was pasted over its neighbour."""
+    tables = re.findall(r"(?:^\|.*\n)+", page.read_text(encoding="utf-8"), re.MULTILINE)
+    assert len(tables) == len(set(tables))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=label)

@@ -159,7 +159,7 @@ def test_a_lost_disk_and_then_a_lost_majority(three: Terminal) -> None:
 def test_a_replica_whose_memory_is_bad_is_replaced(three: Terminal) -> None:
     """It has ended by then; here it is killed."""
     three.kill(three.processes[1])
-    for command, _ in typed("When a memory goes bad"):
+    for command, _ in typed("When a replica diverges"):
         said = three.type(command)
     assert said == three.here("127.0.0.1:7455 is a member: replica 4\n")
 

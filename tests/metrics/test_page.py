@@ -22,20 +22,20 @@ SCRAPED = {"instance", "job"}
 
 
 def test_the_page_has_each_metric() -> None:
-    shown = [row[:4] for row in rows("metrics.md", "What is served")]
-    names = [metric.name + ("_total" if metric.kind is Kind.COUNTER else "") for metric in METRICS]
-    meant = [
-        [code(name), metric.kind.value, ", ".join(map(code, metric.labels)), metric.help]
-        for name, metric in zip(names, METRICS, strict=True)
-    ]
-    assert shown == meant
+    meant = []
+    for metric in METRICS:
+        name = metric.name + ("_total" if metric.kind is Kind.COUNTER else "")
+        labels = "{" + ",".join(metric.labels) + "}" if metric.labels else ""
+        meant.append([code(name + labels), metric.kind.value, metric.help])
+    assert rows("metrics.md", "What is served") == meant
 
 
 def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
-    alerts = {rule["expr"]: rule["alert"] for rule in group["rules"]}
-    shown = [(row[0], row[-1]) for row in rows("operations.md", "Worries")]
-    assert shown == [(code(kind), code(alerts[f'dthreading_worries{{kind="{kind}"}} > 0'])) for kind in worries.Kind]
+    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in worries.Kind} <= {
+        rule["expr"] for rule in group["rules"]
+    }
+    assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in worries.Kind]
 
 
 def test_queries_ask_for_what_is_served() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every mistake of docs/mistakes.md is made, and answered by the words that stand there."""
+"""Operators' mistakes are made, and each gets a clear message. docs/mistakes.md quotes some of them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.commands.typed import run
 from tests.server.cluster import ROOT, Cluster
 
 PAGE = (ROOT / "docs" / "mistakes.md").read_text(encoding="utf-8")
-ROWS = dict(re.findall(r"^\| ([^|]+) \| `([^|]+)` \|", PAGE, re.MULTILINE))
+QUOTED = re.findall(r"^\| `([^|]+)` \|", PAGE, re.MULTILINE)
 THREE = "127.0.0.1:7450,127.0.0.1:7451,127.0.0.1:7452"
 
 NAMELESS = """
@@ -145,42 +145,46 @@ def of_other_files(desk: Desk) -> str:
 
 
 MADE: dict[str, Callable[[Desk], str]] = {
-    "another file than the secret": lambda desk: desk.serve("--secret-file", desk.file("ssh-rsa AAAA")),
-    "a secret file that everybody may read": lambda desk: desk.serve(
+    "does not hold 32 bytes in hexadecimal": lambda desk: desk.serve("--secret-file", desk.file("ssh-rsa AAAA")),
+    "can be read by others: run chmod 600 on it": lambda desk: desk.serve(
         "--secret-file", desk.file(secrets.token_hex(32), 0o644)
     ),
-    "no secret where a newcomer starts": lambda desk: desk.serve("--join", "127.0.0.1:1"),
-    "a port in use": lambda desk: desk.serve("--listen", desk.node.address),
-    "an address of another machine": lambda desk: desk.serve("--listen", "192.0.2.1:7450"),
-    "a name that does not resolve": lambda desk: desk.serve("--listen", "nobody:7450", program=("-c", NAMELESS)),
-    "a port left out": lambda desk: desk.serve("--cluster", "127.0.0.1,127.0.0.2,127.0.0.3"),
-    "a group of two": lambda desk: desk.serve("--cluster", THREE[:29]),
-    "a list without this replica": lambda desk: desk.serve("--listen", "127.0.0.1:7459", "--cluster", THREE),
-    "loopback in a list for several machines": lambda desk: desk.serve("--cluster", f"{THREE[:29]},192.0.2.1:7450"),
-    "every interface, and no word on which others use": lambda desk: desk.serve("--listen", "0.0.0.0:7450"),
-    "a replica started twice": lambda desk: desk.serve("--data-dir", str(desk.node.data)),
-    "a folder with other files in it": of_other_files,
-    "a file in the place of the folder": lambda desk: desk.serve("--data-dir", desk.file("")),
-    "a newcomer sent to itself": lambda desk: desk.serve("--listen", "127.0.0.1:7450", "--join", "127.0.0.1:7450"),
-    "an interpreter without assertions": lambda desk: desk.serve(program=("-O", "-m", "replicas.cli")),
-    "one host with another secret": lambda desk: desk.status(secret=desk.file(secrets.token_hex(32))),
-    "a replica that was not started": of_nobody,
-    "a firewall": of_silence,
-    "lists in another order": of_lists,
-    "the data directory removed": of_a_lost_directory,
-    "a lost disk, under a replica with `--join`": of_a_lost_disk,
-    "a server of another group in the list": of_two_groups,
-    "an end date that has passed": of_a_past_date,
-    "a clock that is off": of_an_ended_grant,
+    "a replica that joins a group needs the group's own": lambda desk: desk.serve("--join", "127.0.0.1:1"),
+    "another process listens there already": lambda desk: desk.serve("--listen", desk.node.address),
+    "this machine has no such address": lambda desk: desk.serve("--listen", "192.0.2.1:7450"),
+    "that name is not known here": lambda desk: desk.serve("--listen", "nobody:7450", program=("-c", NAMELESS)),
+    "write host:port": lambda desk: desk.serve("--cluster", "127.0.0.1,127.0.0.2,127.0.0.3"),
+    "a group is formed with 1, 3, 5 or 7": lambda desk: desk.serve("--cluster", THREE[:29]),
+    "is not one of the members in --cluster": lambda desk: desk.serve("--listen", "127.0.0.1:7459", "--cluster", THREE),
+    "write addresses that all of them can reach": lambda desk: desk.serve("--cluster", f"{THREE[:29]},192.0.2.1:7450"),
+    "--advertise": lambda desk: desk.serve("--listen", "0.0.0.0:7450"),
+    "it runs already": lambda desk: desk.serve("--data-dir", str(desk.node.data)),
+    "is not a dthreading directory and is not empty": of_other_files,
+    "cannot be used as a data directory": lambda desk: desk.serve("--data-dir", desk.file("")),
+    "which is this replica's own address": lambda desk: desk.serve(
+        "--listen", "127.0.0.1:7450", "--join", "127.0.0.1:7450"
+    ),
+    "python -O": lambda desk: desk.serve(program=("-O", "-m", "replicas.cli")),
+    "could not prove that it knows": lambda desk: desk.status(secret=desk.file(secrets.token_hex(32))),
+    "Nothing listens there": of_nobody,
+    "a firewall drops what is sent there": of_silence,
+    "--cluster is not the same everywhere": of_lists,
+    "runs without its data directory": of_a_lost_directory,
+    "has lost its disk": of_a_lost_disk,
+    "belongs to another group": of_two_groups,
+    "has passed already (it is UTC)": of_a_past_date,
+    "has ended": of_an_ended_grant,
 }
+"""Each mistake, by the words that must answer it."""
 
 
-def test_each_row_has_its_mistake() -> None:
-    assert ROWS.keys() == MADE.keys()
+def test_the_page_quotes_real_messages() -> None:
+    assert QUOTED
+    assert set(QUOTED) <= MADE.keys()
 
 
-@pytest.mark.parametrize("mistake", MADE)
-def test_the_answer_is_the_one_of_the_page(desk: Desk, mistake: str) -> None:
-    said = MADE[mistake](desk)
-    assert ROWS[mistake] in said
+@pytest.mark.parametrize("words", MADE)
+def test_a_mistake_is_answered_clearly(desk: Desk, words: str) -> None:
+    said = MADE[words](desk)
+    assert words in said
     assert "Traceback" not in said

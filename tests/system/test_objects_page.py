@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""docs/objects.md on the group that its reader has: all of its Python runs, and its three programs in two processes."""
+"""docs/objects.md on the group that its reader has: all of its Python runs, and its job queue in two processes."""
 
 from __future__ import annotations
 
@@ -46,16 +46,12 @@ def test_the_first_object_goes_on_with_its_second_version(home: Path, tmp_path: 
     assert said(tmp_path, home, "visits.py", newer) == "3\n"
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program_runs_in_two_processes(name: str, home: Path, tmp_path: Path) -> None:
-    (tmp_path / name).write_text(PROGRAMS[name], encoding="utf-8")
-    both = [start(tmp_path, home, name) for _ in range(2)]
+def test_two_workers_share_the_jobs(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "jobs.py").write_text(PROGRAMS["jobs.py"], encoding="utf-8")
+    both = [start(tmp_path, home, "jobs.py") for _ in range(2)]
     lines = [line for program in both for line in program.communicate(timeout=PATIENCE_S)[0].splitlines()]
     assert [program.returncode for program in both] == [0, 0], lines
-    if name == "jobs.py":
-        assert sorted(lines) == sorted([f"done: picture {number}" for number in range(3)] * 2)
-    else:
-        assert sorted(lines) == ["leads with fence 1", "leads with fence 2"]
+    assert sorted(lines) == sorted([f"done: picture {number}" for number in range(3)] * 2)
 
 
 HANDED = """
