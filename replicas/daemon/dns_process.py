@@ -25,7 +25,7 @@ from replicas.paxos.consensus import Role
 if TYPE_CHECKING:
     import asyncio
 
-    from replicas.daemon.entering.gatekeeper import Gatekeeper
+    from replicas.daemon.server import Daemon
 
 __all__ = ["DnsProcess"]
 
@@ -49,7 +49,7 @@ class DnsProcess:
     """The supervisor of that process.
 
     Args:
-        chosen: the operator's options; None: no DNS, and this does nothing.
+        chosen: the operator's options.
         daemon: the replica.
 
     Raises:
@@ -57,11 +57,11 @@ class DnsProcess:
 
     """
 
-    def __init__(self, chosen: DomainOptions | None, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
-        self._chosen = chosen or DomainOptions("", None, "")
+    def __init__(self, chosen: DomainOptions, daemon: Daemon) -> None:
+        self._chosen = chosen
         self._daemon = daemon
-        self._loop = loop
         self._sockets = _bound(self._chosen.listen) if self._chosen.listen is not None else ()
+        self._loop = daemon.loop
         self._process: subprocess.Popen[bytes] | None = None
         self._said = b""
         self._told: View | None = None
@@ -71,12 +71,10 @@ class DnsProcess:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Starts the process, if a domain is configured."""
         if self._sockets:
             host, port, *_ = self._sockets[0].getsockname()
             log.info("answers questions of DNS for %s at %s", self._chosen.domain, Address(host, port))
-        if self._chosen.domain:
-            self._look()
+        self._look()
 
     def close(self) -> None:
         """Ends the process, and closes the sockets."""

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks this replica and its group once a second: gathers the facts behind its worries, logs them (`worry_log.py`),
-keeps the last hour's events, feeds systemd's watchdog, and triggers the garbage collector.
+"""Gathers a replica's status. Once a second it logs new and ended worries (`worry_log.py`), notes events for the page,
+feeds systemd's watchdog, and triggers the garbage collector.
 """
 
 from __future__ import annotations
@@ -10,17 +10,19 @@ import time
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.worries import Kind, Worry, worries_of
-from replicas.daemon import status_report
+from dthreading.wire.worries import Kind, worries_of
+from replicas import __version__
+from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
 from replicas.daemon.garbage_collector import GarbageCollector
 from replicas.daemon.log_output import log, notify_supervisor
 from replicas.daemon.worry_log import WorryLog
 from replicas.paxos.consensus import Role
+from replicas.replica.queries import role_of
 
 if TYPE_CHECKING:
     import asyncio
 
-    from replicas.daemon.entering.gatekeeper import Gatekeeper
+    from replicas.daemon.server import Daemon
     from replicas.machine.core import Machine
 
 __all__ = ["HealthCheck"]
@@ -40,36 +42,27 @@ EVENTS_MAX: Final = 50
 class HealthCheck:
     """The periodic check."""
 
-    def __init__(self, daemon: Gatekeeper, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
-        self._loop = loop
+        self._loop = loop = daemon.loop
         self._outages = WorryLog()
         self._collector = GarbageCollector(loop)
         self._timer: asyncio.TimerHandle | None = None
         self._leader: int | None = None
-        self._whole: Machine | None = None
-        """The state, if none of its objects is known to be broken. Saves a scan of all objects each second."""
+        self._unbroken: tuple[Machine, int] | None = None
+        """The state and `Daemon.faults` when no object was found broken. Saves a scan of all objects each second."""
         self._forced = 0, float("-inf")
         """How often operators have used force, and when that was last seen to grow."""
         self._events: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
 
     def start(self) -> None:
-        """Start checking."""
         self._collector.start()
-        self._plan()
-
-    def _plan(self) -> None:
         self._timer = self._loop.call_later(LOOK_S, self._look)
 
-    def stop(self) -> None:
-        """Stop checking."""
+    def close(self) -> None:
         self._collector.stop()
         if self._timer is not None:
             self._timer.cancel()
-
-    def broke(self) -> None:
-        """An object was put into quarantine."""
-        self._whole = None
 
     def _look(self) -> None:
         if "WATCHDOG_USEC" in os.environ:  # systemd's WatchdogSec
@@ -90,7 +83,7 @@ class HealthCheck:
         while (core := self._daemon.core) is not None and core.losses.latest:
             self._note(*core.losses.latest.popleft())
         self._collector.look()
-        self._plan()
+        self._timer = self._loop.call_later(LOOK_S, self._look)
 
     def _note(self, kind: str, text: str, namespace: str = "") -> None:
         self._events[kind].append({"at": time.time(), "kind": kind, "text": text, "namespace": namespace})
@@ -101,9 +94,22 @@ class HealthCheck:
         recent = (event for events in self._events.values() for event in events if event["at"] > since_s)
         return sorted(recent, key=lambda event: event["at"], reverse=True)
 
-    def worries(self) -> list[Worry]:
-        """The present worries."""
-        return list(worries_of(self.facts(), time.time()))
+    def status(self) -> dict[str, Any]:
+        """What `dthreading status` shows of this replica: the facts, and what is too costly to gather each second."""
+        options, storage, core = self._daemon.options, self._daemon.storage, self._daemon.core
+        assert storage.identity is not None
+        return {
+            **({} if core is None else core.status()),
+            "incarnation": storage.identity.incarnation,
+            "zone": options.zone,
+            "version": __version__,
+            "shows": True,  # it answers the queries that the page needs
+            "serves_page": options.page is not None,
+            "durable": bool(options.database) or not options.memory,
+            "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),
+            "log_bytes": storage.log_bytes,
+            **self.facts(),
+        }
 
     def facts(self) -> dict[str, Any]:
         """The facts behind the worries. A silent member counts only once it is logged, since every start has a short
@@ -114,10 +120,15 @@ class HealthCheck:
         return {**facts, "silent": told}
 
     def _facts(self) -> dict[str, Any]:
-        daemon, core, asking = self._daemon, self._daemon.core, self._daemon.join_request
-        ends_s = daemon.peers.credentials.ends_s
-        facts = {
-            **status_report.situation(daemon.options, daemon.storage, core),
+        daemon, options, core, join = self._daemon, self._daemon.options, self._daemon.core, self._daemon.join_request
+        snapshot, ends_s = daemon.storage.snapshot, daemon.credentials.ends_s
+        facts: dict[str, Any] = {
+            "address": str(options.address),
+            "directory": "" if options.memory else os.fsencode(options.data_dir).decode("utf-8", "backslashreplace"),
+            "directory_gone": not options.memory and is_gone(options.data_dir),
+            "disk_free": None if options.memory else disk_free(options.data_dir),
+            "snapshot_bytes": snapshot.size if snapshot is not None else 0,
+            **self._membership(),
             "linked": [replica for replica in daemon.peers.linked if replica not in daemon.peers.refusing],
             "silent": list(self.silent().items()),
             "sought": daemon.sought,
@@ -125,15 +136,31 @@ class HealthCheck:
             "certificate_ends": None if ends_s == float("inf") else ends_s,
         }
         if core is None:
-            return facts | ({} if asking is None else {"hindrance": asking.hindrance, "disk_lost": asking.disk_lost})
+            return facts | ({} if join is None else {"hindrance": join.hindrance, "disk_lost": join.disk_lost})
         if core.losses.forced != self._forced[0]:
             self._forced = core.losses.forced, self._loop.time()
         facts["forced"] = core.losses.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
         facts["deadlocks"] = core.deadlocks.shown()
         facts["in_reach"] = len(core.servers) - len(facts["silent"])
-        facts["broken"] = 0 if core.machine is self._whole else core.machine.describe("status")["broken"]
-        self._whole = None if facts["broken"] else core.machine
+        state = core.machine, daemon.faults
+        facts["broken"] = 0 if state == self._unbroken else core.machine.describe("status")["broken"]
+        self._unbroken = None if facts["broken"] else state
         return facts
+
+    def _membership(self) -> dict[str, Any]:
+        options, core = self._daemon.options, self._daemon.core
+        if core is None:
+            role, servers = "joining" if options.join else "forming", list(map(str, options.cluster))
+            return {"replica": options.replica, "role": role, "leader": None, "cluster": "", "servers": servers}
+        paxos = core.paxos
+        return {
+            "replica": paxos.replica,
+            "role": role_of(paxos),
+            "leader": paxos.leader,
+            "cluster": paxos.configuration.cluster,
+            "servers": list(core.servers),
+            "ids": [member.id for member in paxos.configuration.members],
+        }
 
     def silent(self) -> dict[int, str]:
         """The members that this one does not hear, and their addresses."""

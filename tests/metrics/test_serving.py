@@ -25,7 +25,7 @@ def test_health_needs_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     monkeypatch.delitem(sys.modules, "replicas.daemon.metrics.exposition", raising=False)
     daemon: Any = SimpleNamespace(core=None, log=SimpleNamespace())
-    pages = Monitoring(daemon)._pages
+    pages = Monitoring(daemon, daemon)._pages
     answers = {path: asyncio.run(make("")) for path, make in pages.items()}  # type: ignore[arg-type]
     assert [(page.status, page.body.decode().strip()) for page in answers.values()] == [
         (HTTPStatus.NOT_IMPLEMENTED, MISSING),

@@ -14,11 +14,11 @@ from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.keys import Keys
 from dthreading.wire.messages import Answer, Welcome
-from replicas.daemon.entering.join_request import JoinRequest
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
+from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica import member_requests
 
 
@@ -28,7 +28,7 @@ class Host:
     def admitted(self, admission: object) -> None:
         raise AssertionError("nobody was admitted")
 
-    def unwelcome(self, code: object, sentence: str) -> None:
+    def fail(self, code: object, sentence: str) -> None:
         raise AssertionError(sentence)
 
     def is_led(self) -> bool:

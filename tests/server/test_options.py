@@ -296,4 +296,4 @@ def test_a_port_that_another_name_server_has_is_said() -> None:
                 other.listen()
             port = other.getsockname()[1]
             with pytest.raises(BadOptions, match=f"127.0.0.1:{port}: another process listens there already"):
-                DnsProcess(DomainOptions("locks.example.org", Address("127.0.0.1", port), route53=""), None, None)
+                DnsProcess(DomainOptions("locks.example.org", Address("127.0.0.1", port), route53=""), None)

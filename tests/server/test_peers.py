@@ -20,7 +20,8 @@ from replicas.daemon.sockets import peer_link, peers
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.peers import Introduction, Peers
+from replicas.daemon.sockets.introduction import Introduction
+from replicas.daemon.sockets.peers import Peers
 from replicas.daemon.sockets.streams import Server
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot, Configuration
@@ -97,10 +98,7 @@ class FakeReplica:
     def introduction(self, to: int) -> Introduction:
         return Introduction(self.cluster, self.number, b"i", to)
 
-    def looked_for(self, introduction: Introduction) -> None:
-        """Nobody has lost a disk here."""
-
-    def refusal(self, introduction: Introduction) -> Objection | None:
+    def introduced(self, introduction: Introduction) -> Objection | None:
         if introduction.to != self.number:
             return Objection("wrong_group", f"it means to reach replica {introduction.to}")
         if introduction.replica in self.gone:

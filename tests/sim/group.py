@@ -155,7 +155,7 @@ class GroupProgram:
         return self._member(storage, Admission(self.replica, self._configuration, ()), now_ms)
 
     def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
-        """A replica that has its place in the group, as `daemon/lifecycle.py` makes one."""
+        """A replica that has its place in the group, as `daemon/server.py` makes one."""
         if storage.snapshot is not None:
             machine = Machine.restore(self._contents())
             assert machine.digest == storage.snapshot.digest, "a snapshot is not of the state that its header names"

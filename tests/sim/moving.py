@@ -2,7 +2,7 @@
 """A replica of a group whose members change: it may come late, move, be taken out, and meets others as links are made.
 
 Its id is the log's to give, so here a replica and the machine that it runs on have numbers of their own. Whom it has
-links with it says itself; whom it listens to is settled when a connection is made, by `Gatekeeper.refusal`, as in the
+links with it says itself; whom it listens to is settled when a connection is made, by `admit_peer`, as in the
 daemon. Both ends of an introduction are read from the two programs at the moment at which its first message arrives.
 """
 
@@ -13,12 +13,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.wire import messages as wire
-from replicas.daemon.entering.gatekeeper import Gatekeeper
-from replicas.daemon.sockets.peer_link import Introduction
+from replicas.daemon.sockets.introduction import Introduction, admit_peer
 from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import LATER, REMOVED, Objection
+from replicas.replica.known_peers import LATER, REMOVED
 from replicas.replica.peer_messages import Learning
 from tests.sim.checkers.watched import WatchedProgram
 from tests.sim.forming import Forming
@@ -184,7 +183,7 @@ class MovingProgram(WatchedProgram):
         self._members_watch.members.overhear(self, core)
 
     def _admitted(self, admission: Admission) -> None:
-        """As `Gatekeeper.admitted`."""
+        """As `Daemon.admitted`."""
         self._members_watch.members.admitted(admission.seeds)
         core = self.core
         if isinstance(core, Replica):
@@ -240,7 +239,7 @@ class MovingProgram(WatchedProgram):
         return there is not None and there.replica != replica and self.links.get(there.replica) == there.address
 
     def introduction(self, to: int) -> Introduction:
-        """As `Gatekeeper.introduction`."""
+        """As `Daemon.introduction`."""
         core = self.core
         cluster = core.paxos.configuration.cluster if isinstance(core, Replica) else ""
         return Introduction(cluster, self.replica, self.incarnation, to, self.address)
@@ -257,7 +256,8 @@ class MovingProgram(WatchedProgram):
         if not to or sender.core is None:
             return 0  # it has hung up since
         introduction = sender.introduction(to)
-        objection = Gatekeeper.refusal(_Door(self), introduction)  # type: ignore[arg-type]
+        core = self.core if isinstance(self.core, Replica) else None
+        objection = admit_peer(introduction, self.replica, core, is_founder=self._formation is not None)
         if objection is None:
             if introduction.cluster:  # else it only asks who is empty, and nothing else is taken from it
                 self._members_watch.members.listens(self.replica, introduction.replica, introduction.incarnation)
@@ -337,18 +337,3 @@ class MovingProgram(WatchedProgram):
             self.join_request.tick(self.now_ms())
         self._knock()
         super().handle(output)
-
-
-class _Door:
-    """What `Gatekeeper.refusal` looks at."""
-
-    def __init__(self, program: MovingProgram) -> None:
-        self.core = program.core if isinstance(program.core, Replica) else None
-        self.replica = program.replica
-        self._formation = program._formation
-
-    def _judged(self, core: Replica, introduction: Introduction) -> Objection | None:
-        return Gatekeeper._judged(self, core, introduction)  # type: ignore[arg-type]
-
-    def _wake(self) -> None:
-        """The turn follows by itself."""

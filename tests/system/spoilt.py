@@ -11,7 +11,7 @@ import sys
 from types import FrameType
 
 from replicas import cli
-from replicas.daemon import lifecycle
+from replicas.daemon import server
 from replicas.machine.core import Machine
 from replicas.replica.core import Replica
 
@@ -38,7 +38,7 @@ def spoil(number: int, frame: FrameType | None) -> None:
 
 
 if __name__ == "__main__":
-    lifecycle.Machine = Remembered  # type: ignore[misc]
-    lifecycle.Replica = functools.partial(Replica, audit_ms=AUDIT_MS)  # type: ignore[assignment,misc]
+    server.Machine = Remembered  # type: ignore[misc]
+    server.Replica = functools.partial(Replica, audit_ms=AUDIT_MS)  # type: ignore[assignment,misc]
     signal.signal(signal.SIGUSR1, spoil)
     sys.exit(cli.main())

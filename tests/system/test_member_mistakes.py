@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from replicas.daemon.disk.data_directory import open_storage
-from replicas.daemon.entering.start_mode import placed
 from replicas.daemon.settings.options import parse
+from replicas.daemon.startup.start_mode import placed
 from tests.server.cluster import ROOT, Cluster, Node
 
 

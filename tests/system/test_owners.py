@@ -67,12 +67,12 @@ def test_what_root_s_replica_makes_in_a_home_is_its_owner_s(home: Path) -> None:
     """The data, the secret, and all folders on the way: afterwards the user runs the same himself."""
     program = """
 from replicas import cli
-from replicas.daemon import distribution, lifecycle
+from replicas.daemon import distribution, lifecycle, server
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()
 if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))
-ready = lifecycle.say
-lifecycle.say = lambda *words: (ready(*words), signal.raise_signal(signal.SIGTERM))
+ready = server.say
+server.say = lambda *words: (ready(*words), signal.raise_signal(signal.SIGTERM))
 sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
 """
     result = run(program, home)

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
-from replicas.daemon.admin_requests import flaw_of_address
+from replicas.daemon.admin_queries import flaw_of_address
 from replicas.daemon.settings.address import Address
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Replicated

@@ -21,7 +21,7 @@ from dthreading.wire.keys import Key, Keys
 from replicas.daemon.sockets.clients import HANDSHAKE_S, Clients
 from replicas.daemon.sockets.connections import READ_BYTES
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.peer_link import Introduction, introductions
+from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group
 from tests.wire import fuzz_words as words

@@ -19,7 +19,7 @@ from dthreading.wire import codec, limits, messages, module_names, values
 from dthreading.wire.auth import ANOTHERS, UNIX, Acceptor, Binding, Connector
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.keys import Key, Keys
-from replicas.daemon.sockets.peer_link import Introduction, introductions
+from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.machine import log_commands
 from replicas.paxos.values import decode_ballot, decode_configuration, encode_configuration
 from replicas.replica import peer_messages as peers

@@ -16,7 +16,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import TAGS
 from dthreading.wire.schema import compiled, source
-from replicas.daemon.sockets.peer_link import Introduction
+from replicas.daemon.sockets.introduction import Introduction
 from replicas.machine.log_commands import Audit, Delete, Expire, Reset
 from replicas.paxos.messages import MESSAGES
 from replicas.replica.formation import FormationStatus

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
@@ -15,21 +14,20 @@ from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.log_output import log
-from replicas.daemon.server import HAND_OVER_LOOK_S, HAND_OVER_S, Daemon, now_ms
+from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask
 from replicas.replica.admission import Admission
 from replicas.storage import MemoryStorage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
     from replicas.daemon.sockets.credentials import Credentials
     from replicas.machine.core import Machine
-    from replicas.storage import SnapshotHeader, Storage
+    from replicas.storage import SnapshotHeader
 
-__all__ = ["enter"]
+__all__ = ["DatabaseDaemon"]
 
 PATIENCE_ELECTIONS: Final = 5
 """A question that has no answer after this many election timeouts is given up, with its connection."""
@@ -38,32 +36,20 @@ LOOK_S: Final = 0.25
 """How often that timeout is checked."""
 
 
-def enter(
-    options: Options, storage: Storage | MemoryStorage, credentials: Credentials
-) -> tuple[Admission, Callable[..., Daemon]]:
-    """Registers this replica in the database. Returns its admission, and the factory of its daemon."""
-    assert isinstance(storage, MemoryStorage)
-    tables = Tables(options.database)
-    replica = saved_states.enter(tables, storage, str(options.address), _secret_names(credentials))
-    assert storage.snapshot is not None
-    return Admission(replica, storage.snapshot.configuration, ()), functools.partial(DatabaseDaemon, tables)
-
-
 def _secret_names(credentials: Credentials) -> list[str]:
     return [] if credentials.keys is None else [key.group for key in credentials.keys.all]
 
 
 class DatabaseDaemon(Daemon):
-    """A daemon over a `DatabaseLog`. The arguments after `tables` are `Daemon`'s; its storage holds the initial
-    snapshot.
-    """
+    """A daemon over a `DatabaseLog`. Its storage is in memory, and holds the snapshot that it has loaded."""
 
-    def __init__(self, tables: Tables, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        assert isinstance(self.storage, MemoryStorage)
-        assert self.storage.snapshot is not None
-        self._tables, self._memory = tables, self.storage
-        options, address, snapshot = self.options, str(self.options.address), self.storage.snapshot
+    storage: MemoryStorage
+
+    def __init__(self, options: Options, storage: MemoryStorage, credentials: Credentials, loop: Loop) -> None:
+        self._tables = tables = Tables(options.database)
+        super().__init__(options, storage, credentials, loop)
+        address, snapshot = str(options.address), storage.snapshot
+        assert snapshot is not None
         self._order = DatabaseLog(
             replica=self.replica,
             address=address,
@@ -77,7 +63,7 @@ class DatabaseDaemon(Daemon):
             now_ms=now_ms(),
         )
         self._link = Link(
-            self._loop, self.replica, lambda: tables.connect_log(self.replica, address), self._heard, self._refused
+            self.loop, self.replica, lambda: tables.connect_log(self.replica, address), self._heard, self._refused
         )
         self._appends = False
         self._trouble = ""
@@ -85,7 +71,14 @@ class DatabaseDaemon(Daemon):
         self._given_back = self._renewed = 0
         self._noted: tuple[int, str] | None = None  # the term and secret last recorded in the database
 
-    def consensus(self, admission: Admission) -> DatabaseLog:
+    def _beginning(self) -> Admission:
+        """Loads the group's snapshot, and registers this replica in the database."""
+        secrets = _secret_names(self.credentials)
+        replica = saved_states.enter(self._tables, self.storage, str(self.options.address), secrets)
+        assert self.storage.snapshot is not None
+        return Admission(replica, self.storage.snapshot.configuration, ())
+
+    def _consensus(self, admission: Admission) -> DatabaseLog:
         del admission
         return self._order
 
@@ -104,9 +97,9 @@ class DatabaseDaemon(Daemon):
 
     async def hand_over(self) -> None:
         await super().hand_over()
-        deadline_s = self._loop.time() + HAND_OVER_S
-        while self._order.hands_over and self._loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
-            await asyncio.sleep(HAND_OVER_LOOK_S)
+        deadline_s = self.loop.time() + HAND_OVER_S
+        while self._order.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
+            await asyncio.sleep(HAND_OVER_POLL_S)
 
     def close(self) -> None:
         super().close()
@@ -117,7 +110,7 @@ class DatabaseDaemon(Daemon):
     def _turn(self) -> None:
         super()._turn()
         order = self._order
-        if self._failed or self.core is None:
+        if self._halted or self.core is None:
             return
         if order.verdict and order.is_damaged:
             sentence = (
@@ -147,7 +140,7 @@ class DatabaseDaemon(Daemon):
             self._link.ask(question)
 
     def _heard(self, answer: Answer) -> None:
-        core, order = self._woken(), self._order
+        core, order = self.woken(), self._order
         if core is None:
             return
         order.heard(answer)
@@ -156,7 +149,7 @@ class DatabaseDaemon(Daemon):
                 log.info("the connection to the database is lost: %s", answer.why)
             self._trouble = answer.why
         elif self._appends:
-            self.log.took.add(self._loop.time() - self._link.asked_s)
+            self.log.took.add(self.loop.time() - self._link.asked_s)
         elif type(answer) is Found:
             self._found = answer
             for member, version in answer.servers:
@@ -167,14 +160,14 @@ class DatabaseDaemon(Daemon):
         core.check_leader()
 
     def _look(self) -> None:
-        if not self._failed:
+        if not self._halted:
             self._link.look(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
             self._note_secret()
-            self._loop.call_later(LOOK_S, self._look)
+            self.loop.call_later(LOOK_S, self._look)
 
     def _note_secret(self) -> None:
         """Records the secret's name in the database when it changes, and in each term: a failover may have lost it."""
-        noted = self._order.ballot.round, "".join(_secret_names(self.clients.credentials)[:1])
+        noted = self._order.ballot.round, "".join(_secret_names(self.credentials)[:1])
         if not self._order.ready or noted == self._noted:
             return
 
@@ -188,15 +181,15 @@ class DatabaseDaemon(Daemon):
 
         def done(is_noted: bool) -> None:
             if not is_noted:
-                self._loop.call_later(SILENCE_S, setattr, self, "_noted", None)
+                self.loop.call_later(SILENCE_S, setattr, self, "_noted", None)
 
         self._noted = noted
         self.snapshots.beside(note, done)
 
     def _refused(self, error: CannotGoOn) -> None:
         self.clients.move_on("this replica is stopping")
-        self.stop_dead()
-        self._end(error.code, str(error))
+        self.halt()
+        self.fail(error.code, str(error))
 
     # --- snapshots
 
@@ -204,8 +197,8 @@ class DatabaseDaemon(Daemon):
         """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
             if isinstance(task, Save):
-                return saved_states.save(self._tables, self._memory, self.replica, task), None
-            return saved_states.load(self._tables, self._memory), restored(self._memory)
+                return saved_states.save(self._tables, self.storage, self.replica, task), None
+            return saved_states.load(self._tables, self.storage), restored(self.storage)
         except (psycopg.Error, CannotGoOn) as error:
             return error
 

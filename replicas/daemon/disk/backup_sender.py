@@ -8,7 +8,7 @@ loop. A file that was opened is read to its end, whatever snapshot has taken its
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.backup_format import sealed
@@ -24,10 +24,7 @@ if TYPE_CHECKING:
     from replicas.replica.core import Replica
     from replicas.storage import MemoryStorage, Storage
 
-__all__ = ["PREFIX", "Backups"]
-
-PREFIX: Final = "backup."
-"""What the questions begin with."""
+__all__ = ["Backups"]
 
 
 class Backups:
@@ -58,17 +55,17 @@ class Backups:
             ProtocolError: nobody of ours asks like this.
 
         """
-        match query.question.removeprefix(PREFIX), query.arguments:
-            case "begin", () if rights.namespaces:
+        match query.question, query.arguments:
+            case "backup.begin", () if rights.namespaces:
                 self._send(connection, Answer(query.number, f"{rights.whose} is not for all namespaces"))
-            case "begin", () if not core.machine.applied:
+            case "backup.begin", () if not core.machine.applied:
                 self._send(connection, Answer(query.number, "nothing of the group's state has reached it yet"))
-            case "begin", ():
+            case "backup.begin", ():
                 self.gone(connection)
                 self._wanted[connection] = core.machine.applied
                 core.cut()
                 self._send(connection, Answer(query.number, core.machine.applied))
-            case "next", () if connection in self._wanted:
+            case "backup.next", () if connection in self._wanted:
                 self._next(connection, query.number, core.paxos.configuration.cluster)
             case _:
                 raise ProtocolError(f"no question {query.question[:40]!r} is known here")

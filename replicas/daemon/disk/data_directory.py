@@ -5,19 +5,21 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 from typing import TYPE_CHECKING
 
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import MemoryStorage, Storage, StorageFailed, StorageLocked, StorageRefused
-from replicas.storage.disk import Directory
+from replicas.storage.disk import LOCK_NAME, Directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from replicas.daemon.settings.options import Options
 
-__all__ = ["ending_with_storage", "open_storage"]
+__all__ = ["disk_bytes", "disk_free", "ending_with_storage", "is_gone", "open_storage"]
 
 
 @contextlib.contextmanager
@@ -48,3 +50,31 @@ def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
         yield storage
     finally:
         storage.close()
+
+
+def is_gone(directory: Path) -> bool:
+    """Whether what this process holds open cannot be found there any more: it was removed, moved or replaced."""
+    try:
+        return (directory / LOCK_NAME).read_bytes().strip() != b"%d" % os.getpid()
+    except FileNotFoundError:
+        return True
+    except OSError:  # there is no descriptor left to read it with
+        return False
+
+
+def disk_bytes(directory: Path) -> int:
+    """What the directory's few files take, segments made ahead included; as far as it can be looked at now."""
+    total = 0
+    with contextlib.suppress(OSError):  # it was moved away, or there is no descriptor left to read it with
+        for path in directory.iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                total += path.stat().st_blocks * 512
+    return total
+
+
+def disk_free(directory: Path) -> int | None:
+    """What may still be written there; None when that cannot be found out now."""
+    try:
+        return shutil.disk_usage(directory).free
+    except OSError:
+        return None

@@ -11,6 +11,7 @@ from replicas.daemon.metrics.figures import FigureReader, unready
 from replicas.daemon.metrics.web import Page, Request, Web
 
 if TYPE_CHECKING:
+    from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.metrics.exposition import Exposition
     from replicas.daemon.server import Daemon
 
@@ -22,10 +23,10 @@ MISSING: Final = "/metrics needs one more package here: pip install 'dthreading[
 class Monitoring(Web):
     """Serves /metrics, /healthz and /readyz. The last two need only the standard library."""
 
-    def __init__(self, daemon: Daemon) -> None:
+    def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
         self._daemon = daemon
-        self._reader = FigureReader(daemon)
+        self._reader = FigureReader(daemon, health)
         self._exposition: Exposition | None = None
         try:
             from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an extra

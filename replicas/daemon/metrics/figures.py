@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter, defaultdict
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.worries import Kind
-from replicas.daemon import status_report
+from dthreading.wire.worries import Kind, worries_of
+from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.distribution import version
 from replicas.daemon.metrics.timing import Durations
 from replicas.machine.census import Census
@@ -17,6 +18,7 @@ from replicas.paxos.consensus import Role
 from replicas.replica.shares import Shares
 
 if TYPE_CHECKING:
+    from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.server import Daemon
     from replicas.replica.core import Replica
 
@@ -55,7 +57,8 @@ def unready(core: Replica | None) -> str:
 class FigureReader:
     """Reads one replica. It remembers the last census, which the next one begins from."""
 
-    def __init__(self, daemon: Daemon) -> None:
+    def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
+        self._health = health
         self._daemon = daemon
         daemon.log.timed = True
         self._census: Census | None = None
@@ -94,7 +97,8 @@ class FigureReader:
 
     def _of_shell(self) -> Figures:
         daemon, options = self._daemon, self._daemon.options
-        worries = Counter(worry.kind for worry in daemon.watching.worries())
+        facts = self._health.facts()
+        worries = Counter(worry.kind for worry in worries_of(facts, time.time()))
         found: Figures = {
             "worries": {(kind,): worries[kind] for kind in Kind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
@@ -103,20 +107,18 @@ class FigureReader:
             "connections": {(): len(daemon.clients)},
             "connections_max": {(): daemon.clients.most},
         }
+        if options.database or not options.memory:
+            found["sync_seconds"] = {(): daemon.log.took}
         if not options.memory:
-            free = status_report.disk_free(options.data_dir)
-            found["sync_seconds"] = {(): daemon.log.took}
-            found["directory_gone"] = {(): status_report.is_gone(options.data_dir)}
-            found["disk_used_bytes"] = {(): status_report.disk_bytes(options.data_dir)}
-            found["disk_free_bytes"] = {} if free is None else {(): free}
-            found["snapshot_bytes"] = {(): daemon.storage.snapshot.size if daemon.storage.snapshot is not None else 0}
-        if about := daemon.about_database():
-            found["sync_seconds"] = {(): daemon.log.took}
+            found["directory_gone"] = {(): facts["directory_gone"]}
+            found["disk_used_bytes"] = {(): disk_bytes(options.data_dir)}
+            found["disk_free_bytes"] = {} if facts["disk_free"] is None else {(): facts["disk_free"]}
+            found["snapshot_bytes"] = {(): facts["snapshot_bytes"]}
+        if options.database:
             for name in ("database_synchronous", "database_given_back", "database_renewed"):
-                found[name] = {(): about[name]}
-        ends_s = daemon.peers.credentials.ends_s
-        if ends_s != float("inf"):
-            found["certificate_ends_timestamp_seconds"] = {(): ends_s}
+                found[name] = {(): facts[name]}
+        if facts["certificate_ends"] is not None:
+            found["certificate_ends_timestamp_seconds"] = {(): facts["certificate_ends"]}
         return found
 
     def _of_group(self, core: Replica) -> Figures:
@@ -132,7 +134,7 @@ class FigureReader:
             "leads": {(): paxos.leads},
             "has_leader": {(): paxos.leader is not None},
             "members": {(): len(paxos.configuration.members)},
-            "members_silent": {(): len(self._daemon.watching.silent())},
+            "members_silent": {(): len(self._health.silent())},
             "behind_entries": {(): paxos.told - machine.applied},
             "follower_behind_entries": {(str(member),): count for member, count in paxos.behind().items()},
             "commands_waiting": {(): len(core.clients.pending)},

@@ -6,20 +6,24 @@ Unnamed objects are reset with each run of a program, not one lease later.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import time
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
+from replicas.daemon.log_output import log
 from replicas.daemon.neighbours.legacy_names import LegacyNames
 from replicas.daemon.neighbours.namespace_users import NamespaceUsers
 from replicas.daemon.neighbours.presence import Presence
 from replicas.daemon.server import Daemon
+from replicas.daemon.sockets import listener
 
-__all__ = ["NEVER_MS", "EmbeddedDaemon"]
+__all__ = ["EmbeddedDaemon"]
 
-NEVER_MS: Final = 1 << 60
-"""Namespaces are never reset by a timeout here: see `NamespaceUsers`."""
+IDLE_POLL_S: Final = 0.25
+"""How often to check whether the group is still needed; fewer than five wake-ups a second."""
 
 LOOK_S: Final = 1.0
 """How often to look for namespaces whose programs have gone. A namespace is also checked when a program comes to it."""
@@ -31,18 +35,38 @@ SWEEP_S: Final = 60.0
 class EmbeddedDaemon(Daemon):
     """The embedded group's daemon. The arguments are `Daemon`'s."""
 
-    def __init__(self, *arguments: Any, **more: Any) -> None:
-        super().__init__(*arguments, **more)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._programs = NamespaceUsers(self.options.lease_s)
         self._former: LegacyNames | None = None
-        assert self.options.data_dir is not None
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
         """None until the first client has its session; by then the state of this replica's last run is recovered."""
 
     def start(self) -> None:
         super().start()
-        self._loop.call_later(LOOK_S, self._look)
+        self.loop.call_later(LOOK_S, self._look)
+
+    async def run(self) -> None:
+        """Also returns once the group has been idle for a while, or when its socket is removed: new programs would then
+        start a second group, and both would grant the same locks.
+        """
+        idle_s, path = 0.0, self.options.listen.path
+        place = listener.place(path)
+        while idle_s < self.options.idle_exit_s and not self.stopping.is_set():
+            if listener.place(path) != place:
+                log.warning("%s was taken away: another replica takes over", path)
+                break
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.stopping.wait(), IDLE_POLL_S)
+            idle_s = idle_s + IDLE_POLL_S if self._is_idle() else 0.0
+
+    def _is_idle(self) -> bool:
+        """Whether no client is connected, no session lives, and all objects are in their initial state."""
+        if self.core is None or len(self.clients) or not self.log.idle:
+            return False
+        machine = self.core.machine
+        return not machine.sessions and not machine.registry.objects
 
     def client_said(self, connection: int, message: ToReplica, body: bytes) -> None:
         if self.core is not None:
@@ -113,8 +137,8 @@ class EmbeddedDaemon(Daemon):
             self._programs.forget(namespace)
 
     def _look(self) -> None:
-        self._loop.call_later(LOOK_S, self._look)
-        if self.core is not None and not self._failed:
+        self.loop.call_later(LOOK_S, self._look)
+        if self.core is not None and not self._halted:
             for namespace in list(self.core.machine.idle_namespaces):
                 self._put_back(namespace)
             if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:

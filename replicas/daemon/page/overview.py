@@ -26,9 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Sequence
 
     from dthreading.wire.deadlocks import ShownDeadlock
-    from replicas.daemon.entering.gatekeeper import Gatekeeper
     from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.server import Daemon
 
 __all__ = ["Overview", "View"]
 
@@ -76,10 +75,10 @@ class View(NamedTuple):
 class Overview:
     """Makes the documents, and caches them for a round."""
 
-    def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
+    def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         self._daemon = daemon
-        self._health = watching
-        self._loop = loop
+        self._health = health
+        self._loop = loop = daemon.loop
         self._own = str(daemon.options.address)
         self._asking = MemberClient(self._own, daemon.clients, loop)
         self._round: dict[object, asyncio.Task[Any]] = {}

@@ -22,10 +22,9 @@ from replicas.machine.trace_recorder import Recording
 if TYPE_CHECKING:
     import asyncio
 
-    from replicas.daemon.entering.gatekeeper import Gatekeeper
     from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.loop import Loop
     from replicas.daemon.page.certificate import Certificate
+    from replicas.daemon.server import Daemon
     from replicas.replica.core import Replica
 
 __all__ = ["PageService"]
@@ -40,11 +39,11 @@ PATTERNS_BYTES_MAX: Final = 1000
 class PageService:
     """Serves the page. A group on one machine needs no option: its page is opened on loopback on demand."""
 
-    def __init__(self, daemon: Gatekeeper, watching: HealthCheck, loop: Loop) -> None:
+    def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         self._daemon = daemon
-        self._loop = loop
-        self._overview = Overview(daemon, watching, loop)
-        self._keys = PageKeys(daemon.clients.credentials)
+        self._loop = daemon.loop
+        self._overview = Overview(daemon, health)
+        self._keys = PageKeys(daemon.credentials)
         self._site: Site | None = None
         self._certificate: Certificate | None = None
         self._url = ""
@@ -61,7 +60,7 @@ class PageService:
         if self._daemon.options.page is not None:
             self._open(self._daemon.options.page)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Serve nobody any more."""
         self._overview.close()
         if self._site is not None:
@@ -86,16 +85,14 @@ class PageService:
         self._opening = self._loop.spawn(self._site.open(socket_), "open the page")
         log.info("the page is at %s; `dthreading page` opens it", self._url)
 
-    def takes(self, connection: int, query: Query) -> bool:
-        """Whether the question is answered from here.
+    def asked(self, connection: int, query: Query, core: Replica) -> None:
+        """Answers one of the three queries.
 
         Raises:
             ProtocolError: the arguments are invalid.
 
         """
-        clients, core = self._daemon.clients, self._daemon.core
-        if query.question not in {"page", "overview", "trace"} or core is None:
-            return False
+        clients = self._daemon.clients
         match query.question, query.arguments:
             case "page", patterns if all(type(pattern) is str for pattern in patterns):
                 clients.send(connection, Answer(query.number, self._address(connection, patterns)))
@@ -106,7 +103,6 @@ class PageService:
                 clients.send(connection, Answer(query.number, self._record(connection, core, namespace, name)))
             case _:
                 raise ProtocolError(f"{query.question} does not take these arguments")
-        return True
 
     def _address(self, connection: int, patterns: tuple[str, ...]) -> dict[str, Any]:
         """The page's address with a key, for these namespaces or for all that the operator may see."""

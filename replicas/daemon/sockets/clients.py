@@ -105,7 +105,7 @@ class Clients:
         self._all: dict[_Accepted, None] = {}  # in the order they came: a simulated world has to repeat itself
         self._strangers: OrderedDict[_Accepted, float] = OrderedDict()
         self._clients: dict[int, _Accepted] = {}
-        self.whereabouts = StackRequests(self.send)
+        self.stack_requests = StackRequests(self.send)
         self.may_end = False
         """Whether anybody came with a grant that ends some day."""
 
@@ -146,11 +146,6 @@ class Clients:
         """What has let him in: the secret, the grant that is made of it, and the name in his certificate."""
         connection = self._clients[number]
         return connection.key, connection.grant, connection.name
-
-    def signed(self, number: int, query: Query) -> Query:
-        """The question, whose last argument says who asks, with what he has proved to know."""
-        *others, by = query.arguments or ("",)
-        return query._replace(arguments=(*others, f"{by}, with {self._clients[number].rights.whose}"))
 
     def hang_up(self, number: int, reason: str) -> None:
         """The replica wants this client gone; with a reason, that goes to the log."""
@@ -378,7 +373,7 @@ class _Accepted(Connection):
         message = decode(body)
         if type(message) not in FROM_CLIENT:
             if isinstance(message, Stands):
-                self._clients.whereabouts.told(self.number, message)
+                self._clients.stack_requests.told(self.number, message)
                 return
             raise ProtocolError(f"{type(message).__name__} from a client")
         check_ints_of_caller(body, message)

@@ -11,15 +11,16 @@ import asyncio
 import errno
 import logging
 import os
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire import dead_peers, limits
 from dthreading.wire.auth import ENCRYPT, Connector, Relayed
-from dthreading.wire.codec import Codec, decode, encode
+from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
 from replicas.daemon.log_output import log
 from replicas.daemon.sockets.connections import Connection, Outgoing
+from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.daemon.sockets.tls_streams import Dialing, binding
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from replicas.daemon.settings.address import Address
     from replicas.daemon.sockets.credentials import Credentials
 
-__all__ = ["Dialer", "Introduction", "LinkHost", "introductions"]
+__all__ = ["Dialer", "LinkHost"]
 
 DIAL_S_MIN: Final = 0.05
 """The first pause before a link is dialed again; it doubles, with jitter, up to `DIAL_S_MAX`."""
@@ -59,28 +60,6 @@ UNREAD_BYTES_MAX: Final = 8 * limits.FRAME_BYTES_MAX
 
 ACKNOWLEDGES: Final = codec.encode(Accepted(Ballot(1, 1), 1, 1, 0))[:2]
 """How every frame with an acknowledgement begins: so many fields, and the tag."""
-
-
-class Introduction(NamedTuple):
-    """Dialing replica, first frame after the handshake. `cluster` is "" while it belongs to no formed group."""
-
-    cluster: str
-    replica: int
-    incarnation: bytes
-    to: int
-    address: str = ""
-    """Where it listens itself, for one that has not heard of it yet."""
-
-
-def _too_long(introduction: Introduction) -> str | None:
-    """Whoever is refused is told what it said, in one frame."""
-    longest = max(map(len, (introduction.cluster, introduction.incarnation, introduction.address)))
-    return f"{longest} characters" if longest > limits.NAME_BYTES_MAX else None
-
-
-introductions: Final[Codec[Introduction]] = Codec(
-    {100: Introduction}, natural=[Introduction], flaws={Introduction: _too_long}
-)
 
 
 class LinkHost(Protocol):

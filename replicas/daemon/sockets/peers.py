@@ -21,7 +21,8 @@ from dthreading.wire.framing import frame
 from dthreading.wire.messages import Rejected
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.peer_link import Dialer, Introduction, LinkHost, introductions
+from replicas.daemon.sockets.introduction import Introduction, introductions
+from replicas.daemon.sockets.peer_link import Dialer, LinkHost
 from replicas.paxos.messages import Accept, Accepted
 from replicas.replica.formation import FormationStatus
 from replicas.replica.known_peers import LATER, MET_MAX, Objection
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from replicas.daemon.sockets.connections import Connection, Outgoing
     from replicas.daemon.sockets.credentials import Credentials
 
-__all__ = ["Introduction", "Peers", "dialable"]
+__all__ = ["Peers", "dialable"]
 
 
 def dialable(addresses: dict[int, str]) -> dict[int, Address]:
@@ -50,9 +51,8 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
 class PeersHost(LinkHost, Protocol):
     """What the links need of the daemon around them."""
 
-    def looked_for(self, introduction: Introduction) -> None: ...
-    def refusal(self, introduction: Introduction) -> Objection | None:
-        """Why this replica will not listen to whoever introduces itself so; None when it will."""
+    def introduced(self, introduction: Introduction) -> Objection | None:
+        """A peer has dialed us. Returns why its link is refused; None if it is accepted."""
 
     def peer_said(self, source: int, message: PeerMessage) -> None: ...
 
@@ -170,8 +170,7 @@ class Peers:
         self._limiter.warn(time.monotonic(), f"{about}: {why}")
 
     def _introduced(self, connection: Connection, introduction: Introduction) -> None:
-        self.host.looked_for(introduction)
-        refusal = self.host.refusal(introduction)
+        refusal = self.host.introduced(introduction)
         if refusal is not None:
             if refusal.code != LATER and refusal.reason not in self._refused:
                 if len(self._refused) >= MET_MAX:

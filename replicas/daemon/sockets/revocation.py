@@ -49,7 +49,7 @@ class Revocation:
         if self._credentials.keys is not None:
             self._timer = self._loop.call_later(LOOK_S, self._look)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Look no more."""
         if self._timer is not None:
             self._timer.cancel()

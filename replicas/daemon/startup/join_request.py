@@ -51,7 +51,7 @@ class JoinRequestHost(Protocol):
     """Receives the outcome."""
 
     def admitted(self, admission: Admission) -> None: ...
-    def unwelcome(self, code: ExitCode, sentence: str) -> None: ...
+    def fail(self, code: ExitCode, sentence: str) -> None: ...
     def is_led(self) -> bool: ...
 
 
@@ -143,7 +143,7 @@ class JoinRequest:
                 self._hinder(server, f"--join {server}: {error}")
                 if self._strangers.issuperset(self._servers):
                     if not self._replica:
-                        self._host.unwelcome(ExitCode.REFUSED, self.hindrance)
+                        self._host.fail(ExitCode.REFUSED, self.hindrance)
                     return
             except (OSError, TimeoutError) as error:
                 number = error.errno or 0  # below 0 it is the resolver's
@@ -163,7 +163,7 @@ class JoinRequest:
     def _heard(self, answer: dict[str, Any], server: Address) -> bool:
         """Takes an answer. Returns whether it was final."""
         if answer.get("refused"):
-            self._host.unwelcome(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
+            self._host.fail(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
             return True
         for text in answer.get("servers", ()):
             self._know(text)
