@@ -86,11 +86,11 @@ def _listening(options: Options) -> Iterator[socket.socket]:
     the directory is unlocked, since the next owner binds its own socket.
     """
     with listener.listen(options) as socket_:
-        place = listener.place(options.listen.path)
+        inode = listener.inode(options.listen.path)
         try:
             yield socket_
         finally:
-            if options.listen.path and options.listen_fd is None and listener.place(options.listen.path) == place:
+            if options.listen.path and options.listen_fd is None and listener.inode(options.listen.path) == inode:
                 with contextlib.suppress(OSError):
                     os.unlink(options.listen.path)  # noqa: PTH108 - a socket
 

@@ -41,6 +41,7 @@ from replicas.daemon.sockets import connections as connections_module
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing
 from replicas.daemon.sockets.credentials import Credentials
+from replicas.daemon.sockets.streams import Server
 
 SECRET = bytes(range(32))
 
@@ -146,7 +147,7 @@ def run(story: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
         host = FakeHost()
         host.clients = Clients(host, Outgoing(loop.soon), Credentials(Keys.of(SECRET)), LogLimiter(), most)
         listening = socket.create_server(("127.0.0.1", 0))
-        server = loop.serve(listening, host.clients.accept, 100)
+        server = Server(loop, listening, host.clients.accept, 100)
         bench = Bench(host, host.clients, listening.getsockname()[1])
         try:
             await story(bench)

@@ -18,6 +18,7 @@ from replicas.daemon.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
+from replicas.daemon.sockets.streams import Server
 from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica import member_requests
 
@@ -107,13 +108,13 @@ def test_who_leaves_the_challenge_out_is_not_believed(words: list[Any], tmp_path
 
     class Impostor(Connection):
         def opened(self) -> None:
-            self.got = lambda _: None
-            self.say(b"".join(frame(encode(word)) for word in words))
+            self.on_frame = lambda _: None
+            self.send_now(b"".join(frame(encode(word)) for word in words))
 
     async def main(listening: socket.socket) -> None:
         loop: Any = asyncio.get_running_loop()
         outgoing, impostors = Outgoing(loop.soon), []
-        server = loop.serve(listening, lambda: impostors.append(Impostor(outgoing, 1000)) or impostors[-1], 1)
+        server = Server(loop, listening, lambda: impostors.append(Impostor(outgoing, 1000)) or impostors[-1], 1)
         address = f"127.0.0.1:{listening.getsockname()[1]}"
         options = options_module.parse(["--join", address, "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {})
         credentials = Credentials(Keys.of(b"s" * 32))
@@ -126,7 +127,7 @@ def test_who_leaves_the_challenge_out_is_not_believed(words: list[Any], tmp_path
         finally:
             server.close()
             for impostor in impostors:
-                impostor.cut()
+                impostor.abort()
             await asyncio.sleep(0)
 
     with socket.create_server(("127.0.0.1", 0)) as listening, asyncio.Runner(loop_factory=Loop) as runner:

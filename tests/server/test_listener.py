@@ -29,7 +29,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
             looked[0].get_loop().call_soon_threadsafe(looked[0].set_result, None)
         return find()
 
-    monkeypatch.setattr(listener, "STAYS_LOOK_S", 0.0)
+    monkeypatch.setattr(listener, "ADDRESS_POLL_S", 0.0)
     monkeypatch.setattr(listener, "_is_ours", lambda _: False)
     monkeypatch.setattr(listener, "listen", listen)
     options: Any = SimpleNamespace(listen_fd=None, listen=Address("locks.example", 7450))

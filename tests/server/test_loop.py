@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import select
 import socket
 import threading
 from collections.abc import Awaitable, Callable
@@ -14,10 +15,9 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon import loop as loop_module
 from replicas.daemon.loop import Loop
 from replicas.daemon.sockets import streams
-from replicas.daemon.sockets.streams import Server, Stream
+from replicas.daemon.sockets.streams import Server, Stream, connect
 
 LARGE = bytes(range(256)) * 40_000
 """More than any socket takes at once."""
@@ -65,7 +65,7 @@ class Pair:
         self.ours, self.theirs = Talker(), Talker()
         for end, talker in ((ours, self.ours), (theirs, self.theirs)):
             end.setblocking(False)
-            Stream(loop, loop.sockets, end, talker)
+            Stream(loop, end, talker)
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(20):
@@ -92,7 +92,8 @@ def test_all_that_is_written_arrives_in_order_and_the_writer_hears_when_to_pause
     async def story(loop: Loop) -> None:
         pair = Pair(loop)
         pair.ours.transport.set_write_buffer_limits(high=100_000, low=1_000)
-        pair.theirs.transport.pause_reading()
+        reader = pair.theirs.transport.get_extra_info("socket").fileno()
+        loop.sockets.watch_for(reader, 0)
         pair.ours.transport.write(LARGE)
         pair.ours.transport.write(b"and more")
         assert pair.ours.happened == ["made", "pause"]
@@ -100,7 +101,7 @@ def test_all_that_is_written_arrives_in_order_and_the_writer_hears_when_to_pause
         for _ in range(10):
             await asyncio.sleep(0)
         assert not pair.theirs.heard
-        pair.theirs.transport.resume_reading()
+        loop.sockets.watch_for(reader, select.EPOLLIN)
         await pair.until(lambda: len(pair.theirs.heard) == len(LARGE) + 8)
         assert pair.theirs.heard == LARGE + b"and more"
         assert pair.ours.happened == ["made", "pause", "resume"]
@@ -171,7 +172,7 @@ def test_last_words_are_heard_though_nothing_can_be_written_to_who_said_them(wai
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         talker = Talker()
-        stream = Stream(loop, loop.sockets, ours, talker)
+        stream = Stream(loop, ours, talker)
         if waits:
             stream.write(LARGE)
         theirs.sendall(b"last words")
@@ -309,9 +310,9 @@ def test_connect_and_serve(tmp_path: Path, nobody: str) -> None:
                 accepted.append(Talker())
                 return accepted[-1]
 
-            server = loop.serve(listening, make, 10)
+            server = Server(loop, listening, make, 10)
             talker = Talker()
-            stream = await loop.connect(address, talker)
+            stream = await connect(loop, address, talker)
             stream.write(b"hello")
             pair = Pair(loop)
             await pair.until(lambda: accepted and accepted[0].heard == b"hello")
@@ -328,7 +329,7 @@ def test_connect_and_serve(tmp_path: Path, nobody: str) -> None:
             listening.close()
         host, port = nobody.split(":")
         with pytest.raises(ConnectionRefusedError):
-            await loop.connect((host, int(port)), Talker())
+            await connect(loop, (host, int(port)), Talker())
 
     assert run(story) == []
 
@@ -360,8 +361,8 @@ def test_a_machine_that_is_short_of_descriptors_accepts_again_later(monkeypatch:
             accepted.append(Talker())
             return accepted[-1]
 
-        server = Server(loop, loop.sockets, Listening(listening), make, 10)  # type: ignore[arg-type]
-        stream = await loop.connect(("127.0.0.1", listening.getsockname()[1]), Talker())
+        server = Server(loop, Listening(listening), make, 10)  # type: ignore[arg-type]
+        stream = await connect(loop, ("127.0.0.1", listening.getsockname()[1]), Talker())
         pair = Pair(loop)
         await pair.until(lambda: accepted)
         pair.ours.transport.abort()
@@ -380,7 +381,7 @@ def test_a_listening_socket_that_is_broken_is_looked_at_once_a_second(monkeypatc
 
     async def story(loop: Loop) -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
-            server = loop.serve(listening, Talker, 10)
+            server = Server(loop, listening, Talker, 10)
             listening.shutdown(socket.SHUT_RDWR)
             for _ in range(50):
                 await asyncio.sleep(0)
@@ -397,14 +398,14 @@ def test_what_cannot_be_an_address_is_one_that_cannot_be_connected_to(address: A
 
     async def story(loop: Loop) -> None:
         with pytest.raises(OSError):
-            await loop.connect(address, Talker())
+            await connect(loop, address, Talker())
 
     assert run(story) == []
 
 
 def test_a_host_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel alone would try for two minutes, with pauses in which the host may long be there again."""
-    monkeypatch.setattr(loop_module, "CONNECT_S", 0.1)
+    monkeypatch.setattr(streams, "CONNECT_S", 0.1)
 
     async def story(loop: Loop) -> None:
         with socket.create_server(("127.0.0.1", 0), backlog=0) as full, contextlib.ExitStack() as others:
@@ -413,7 +414,7 @@ def test_a_host_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPa
                 other.setblocking(False)
                 other.connect_ex(full.getsockname())
             with pytest.raises(TimeoutError):
-                await loop.connect(full.getsockname(), Talker())
+                await connect(loop, full.getsockname(), Talker())
 
     run(story)
 

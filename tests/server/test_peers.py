@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import select
 import socket
 from collections.abc import Awaitable, Callable
 
@@ -16,7 +17,7 @@ from dthreading.wire.messages import Welcome
 from replicas.daemon.log_output import LogLimiter
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings.address import Address
-from replicas.daemon.sockets import peer_link, peers
+from replicas.daemon.sockets import peers
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
@@ -61,7 +62,7 @@ class FakeReplica:
 
     async def listen(self, port: int = 0) -> Address:
         self.listening = socket.create_server(("127.0.0.1", port))
-        self.server = self.loop.serve(self.listening, self.clients.accept, 100)
+        self.server = Server(self.loop, self.listening, self.clients.accept, 100)
         self.port = self.listening.getsockname()[1]
         return Address("127.0.0.1", self.port)
 
@@ -71,7 +72,7 @@ class FakeReplica:
             self.server.close()
             self.listening.close()
         for connection in list(self.clients._all):
-            connection.cut()
+            connection.abort()
 
     async def until(self, condition: Callable[[], object]) -> None:
         while not condition():
@@ -202,7 +203,7 @@ def test_nothing_but_acknowledgements_comes_back(caplog: pytest.LogCaptureFixtur
         await first.until(lambda: first.ups == [2])
         first.peers.send(2, ConfirmKeepalive(7, 1))
         await second.until(lambda: second.heard)
-        second.peers._came[1].send(codec.encode(ConfirmKeepalive(7, 2)))
+        second.peers._incoming[1].send(codec.encode(ConfirmKeepalive(7, 2)))
         await first.until(lambda: first.ups == [2, 2])
         assert first.heard == []
         first.close()
@@ -233,7 +234,7 @@ def test_a_link_that_breaks_is_dialed_again(caplog: pytest.LogCaptureFixture) ->
 
 def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Names are looked up in threads. When one cannot be had for a moment, the link must not be lost for ever."""
-    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -254,7 +255,7 @@ def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.Mon
 
 def test_a_link_that_is_begun_anew_while_it_is_dialed_waits_for_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     """What was hung up before it was connected says nothing on the connection, so nobody must wait for it to."""
-    monkeypatch.setattr(peer_link, "HANDSHAKE_S", 3600.0)
+    monkeypatch.setattr(peers, "HANDSHAKE_S", 3600.0)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -282,8 +283,8 @@ def test_a_replica_that_is_down_for_long_is_one_line(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, nobody: str
 ) -> None:
     caplog.set_level("INFO")
-    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
-    monkeypatch.setattr(peer_link, "DIAL_S_MAX", 0.001)
+    monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peers, "DIAL_S_MAX", 0.001)
 
     async def story() -> None:
         first = FakeReplica(1)
@@ -324,20 +325,20 @@ def test_one_that_refuses_us_for_long_is_three_lines_and_one_more_when_it_takes_
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member of a running group on another group's directory, say: both sides dial each other for ever."""
-    monkeypatch.setattr(peer_link, "DIAL_S_MIN", 0.001)
-    monkeypatch.setattr(peer_link, "DIAL_S_MAX", 0.001)
-    monkeypatch.setattr(peer_link, "SETTLED_S", 60.0)
+    monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peers, "DIAL_S_MAX", 0.001)
+    monkeypatch.setattr(peers, "SETTLED_S", 60.0)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         second.gone.add(1)
-        monkeypatch.setattr(peer_link, "REMOVED", "another code")  # else it would end
+        monkeypatch.setattr(peers, "REMOVED", "another code")  # else it would end
         first.peers.link({2: await second.listen()})
         await first.until(lambda: len(first.ups) > 10)
         assert caplog.text.count("linked to replica 2") == 1
         assert caplog.text.count("lost the link to replica 2") == 1
         assert caplog.text.count("no link to replica 2") == 1
-        monkeypatch.setattr(peer_link, "SETTLED_S", 0.0)
+        monkeypatch.setattr(peers, "SETTLED_S", 0.0)
         second.gone.clear()
         while caplog.text.count("linked to replica 2") == 1:  # noqa: ASYNC110 - a log has no event
             await asyncio.sleep(0)
@@ -411,7 +412,7 @@ def test_messages_for_one_that_does_not_read_are_dropped(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its queue must not grow for ever, and news must not wait behind old news."""
-    monkeypatch.setattr(peer_link, "UNREAD_BYTES_MAX", 100_000)
+    monkeypatch.setattr(peers, "UNREAD_BYTES_MAX", 100_000)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -420,7 +421,7 @@ def test_messages_for_one_that_does_not_read_are_dropped(
         page = Forward(1, 0, (bytes(1_000_000),))
         await second.until(lambda: second.clients._all)
         (accepted,) = second.clients._all
-        accepted._transport.pause_reading()
+        second.loop.sockets.watch_for(accepted.socket.fileno(), 0)
         sent = 0
         while "does not read" not in caplog.text:
             first.peers.send(2, page)
@@ -431,7 +432,7 @@ def test_messages_for_one_that_does_not_read_are_dropped(
         link = first.peers._dialers[2].link
         assert link is not None
         assert link._transport.get_write_buffer_size() < 10_000_000
-        accepted._transport.resume_reading()
+        second.loop.sockets.watch_for(accepted.socket.fileno(), select.EPOLLIN)
         await second.until(lambda: not link.clogged)
         first.peers.send(2, ConfirmKeepalive(7, 1))
         await second.until(lambda: second.heard[-1:] == [(1, ConfirmKeepalive(7, 1))])

@@ -52,7 +52,7 @@ class File(Credentials):
         super().__init__(read(), takes_old=False)
         self._read = read
 
-    def renewed(self) -> bool:
+    def reload(self) -> bool:
         keys = self._read()
         changed = keys != self.keys
         self.keys = keys

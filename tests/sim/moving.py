@@ -38,7 +38,7 @@ __all__ = ["Join", "MovingProgram", "Objected"]
 KNOCK_US = 2_000_000
 """So long after the last message on a link it is made sure that the link is there."""
 DIAL_MS = (50, 1_000)
-"""The pauses of a link that is refused, as `daemon/sockets/peer_link.py` has them."""
+"""The pauses of a link that is refused, as `daemon/sockets/peers.py` has them."""
 
 
 class Objected(NamedTuple):

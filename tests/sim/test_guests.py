@@ -73,7 +73,7 @@ def test_a_secret_file_that_changes_in_a_handshake_counts(key: Key, then: Keys, 
     challenge = door.say(connector.hello(binding))
     assert isinstance(challenge, BoundChallenge)
     door.keys = then
-    assert door.file.renewed()
+    assert door.file.reload()
     answer = door.say(connector.challenged(challenge))
     assert (answer is None) == door.wire.ended == bool(why)
     said = [(level, line.partition(": ")[2]) for level, line in door.complaints]

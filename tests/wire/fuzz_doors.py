@@ -107,9 +107,9 @@ class _House:
     def replica_came(self, connection: Any) -> None:
         def introduced(body: bytes) -> None:
             introductions.decode(body)
-            connection.got = lambda body: peers.decode(body) and None
+            connection.on_frame = lambda body: peers.decode(body) and None
 
-        connection.got = introduced
+        connection.on_frame = introduced
 
     def turn(self) -> None:
         """What the replica has to say leaves."""

@@ -77,8 +77,8 @@ def _accepted(role: wire.Role, monkeypatch: pytest.MonkeyPatch) -> Any:
     accepted = clients._Accepted(table)
     accepted._transport = Nobody()  # type: ignore[assignment]
     connector = Connector(role, None, b"n" * 16)
-    accepted.got(codec.encode(connector.hello(UNIX)))
-    accepted.got(codec.encode(connector.challenged(said[0])))
+    accepted.on_frame(codec.encode(connector.hello(UNIX)))
+    accepted.on_frame(codec.encode(connector.challenged(said[0])))
     assert isinstance(said[-1], wire.Welcome)
     return accepted
 

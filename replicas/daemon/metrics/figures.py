@@ -128,7 +128,7 @@ class FigureReader:
         self._has_caught_up |= not unready(core) and machine.applied >= max(core.replayed, 1)
         counts: Figures = {"elections": {(): paxos.promised.round}, "entries": {(): machine.applied}}
         refused = {**dict.fromkeys(LIMITS, 0), **core.quotas.refused}
-        refused["connections_max"] = self._daemon.clients.made_room
+        refused["connections_max"] = self._daemon.clients.times_full
         return {
             **(counts if self._has_caught_up else {}),
             "leads": {(): paxos.leads},

@@ -52,9 +52,9 @@ class EmbeddedDaemon(Daemon):
         start a second group, and both would grant the same locks.
         """
         idle_s, path = 0.0, self.options.listen.path
-        place = listener.place(path)
+        inode = listener.inode(path)
         while idle_s < self.options.idle_exit_s and not self.stopping.is_set():
-            if listener.place(path) != place:
+            if listener.inode(path) != inode:
                 log.warning("%s was taken away: another replica takes over", path)
                 break
             with contextlib.suppress(TimeoutError):

@@ -20,7 +20,7 @@ from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.listing import by_urgency, chain_of, holders_of, state_of
 from dthreading.wire.rights import Rights
 from dthreading.wire.worries import Kind, worries_of
-from replicas.daemon.sockets.member_client import MemberClient
+from replicas.daemon.sockets.admin_client import MemberClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Sequence

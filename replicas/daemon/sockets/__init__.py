@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connections: who is at the other end, what guards them, and what they carry."""
+"""Connections with clients, operators and other replicas: sockets, framing, TLS and authentication."""

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Certificates that somebody else has issued: the one that this replica shows, and what those of others let them do.
+"""Certificates from an authority: this replica's own, and the file of names that gives others their rights.
 
-The file of names has a line for each, or for each pattern:
+The file of names has a line for each name or pattern:
 
     name=orders-*.example.org role=client namespace=orders*
     name=replica-*.example.org role=peer
 
-A certificate's common name is looked up there, from the top, and one that is in no line is refused.
+The first line that matches a certificate's common name counts. A certificate that matches none is refused.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ __all__ = ["CertificateFiles", "NamesFile"]
 
 
 class NamesFile(NamedTuple):
-    """What the file of names says."""
+    """The parsed file of names."""
 
     lines: tuple[tuple[str, Rights], ...]
 
     @classmethod
     def parse(cls, text: str, path: str) -> NamesFile:
-        """Read it.
+        """Parses the file's text; `path` is for messages.
 
         Raises:
-            NotAuthenticated: with the line that says nothing.
+            NotAuthenticated: with the invalid line.
 
         """
         lines = []
@@ -48,15 +48,15 @@ class NamesFile(NamedTuple):
             words = line.partition("#")[0].split()
             if not words:
                 continue
-            said: dict[str, list[str]] = {"name": [], "role": [], "namespace": []}
+            fields: dict[str, list[str]] = {"name": [], "role": [], "namespace": []}
             for word in words:
                 name, equals, value = word.partition("=")
-                if not equals or name not in said:
+                if not equals or name not in fields:
                     raise NotAuthenticated(f"{path}, line {number}: {word!r} is none of name=, role= and namespace=")
-                said[name].append(unquote(value))
-            if len(said["name"]) != 1 or len(said["role"]) != 1 or said["role"][0] not in ROLES:
+                fields[name].append(unquote(value))
+            if len(fields["name"]) != 1 or len(fields["role"]) != 1 or fields["role"][0] not in ROLES:
                 raise NotAuthenticated(f"{path}, line {number}: write name=..., and role= client, operator or peer")
-            lines.append((said["name"][0], Rights(said["role"][0], tuple(said["namespace"]))))
+            lines.append((fields["name"][0], Rights(fields["role"][0], tuple(fields["namespace"]))))
         return cls(tuple(lines))
 
     def rights(self, name: str) -> Rights:
@@ -69,7 +69,7 @@ class NamesFile(NamedTuple):
 
 
 class CertificateFiles:
-    """What the files held when they were read.
+    """The loaded contents of the files.
 
     Args:
         certificates: the files.
@@ -94,12 +94,12 @@ class CertificateFiles:
             raise NotAuthenticated(f"the file of names {names} {error}") from None
         self.names = NamesFile.parse(text, str(names))
         self.context = certified_context(certificates, choose)
-        shown, self.ends_s = _examined(Path(certificates.certificate))
+        shown, self.ends_s = _read_certificate(Path(certificates.certificate))
         self.binding = Binding.to_certificate(shown)
 
 
-def _examined(path: Path) -> tuple[bytes, float]:
-    """The certificate (DER), and when it ends, in seconds since 1970."""
+def _read_certificate(path: Path) -> tuple[bytes, float]:
+    """The certificate as DER, and its expiry as Unix time."""
     from cryptography import x509  # noqa: PLC0415 - not every server has certificates
     from cryptography.hazmat.primitives.serialization import Encoding  # noqa: PLC0415
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The connections that came to us: strangers until their handshake is done, then clients, operators or other replicas.
+"""Accepted connections: strangers until their handshake is done, then clients, operators or other replicas.
 
-The only file that decides how much a stranger may cost: so many descriptors, so many bytes, so many seconds. What
-clients say goes to the sans-IO replica as it came; what a replica says goes to `Peers`.
+The only place that limits what a stranger may cost in descriptors, bytes and seconds. Clients' frames go to the sans-IO
+replica unchanged; replicas' connections are handed to `Peers`.
 """
 
 from __future__ import annotations
@@ -54,21 +54,23 @@ if TYPE_CHECKING:
 __all__ = ["Clients", "ClientsHost"]
 
 HANDSHAKE_S: Final = 5.0
-"""From accept to proof. A stranger who sends nothing, or half a frame, is gone after it."""
+"""From accept to the end of the handshake. A stranger that sends nothing, or half a frame, is then dropped."""
 
 PROBE_S: Final = 15.0
-"""From one probe of a silent client to the next: so often that no router forgets an address that it translates, and
-seldom enough for ten thousand of them. A client looks after us more often."""
+"""The interval of TCP keepalive probes to a silent client: short enough for NAT mappings, long enough for ten thousand
+clients. Clients probe us more often.
+"""
 
 UNREAD_BYTES_MAX: Final = 4 * limits.FRAME_BYTES_MAX
-"""What may wait for one client that does not read. Twice the largest answer, and room for the others of its threads."""
+"""The most that is buffered for one client: twice the largest answer, and room for those of its other threads."""
 
 WHY_CHARACTERS_MAX: Final = 500
-"""Of what is logged about a connection's end: it may name what came on it."""
+"""Limits the logged reason for closing a connection, which may quote what the peer sent."""
 
 QUESTIONS_MAX: Final = 64
-"""What an operator may ask before the first of it is answered: an answer takes as much as a frame, and one read of the
-socket may bring thousands of questions. Our own programs ask one after the other."""
+"""The most unanswered queries of one operator: an answer may fill a frame, and one read may bring thousands of queries.
+Our own commands ask one at a time.
+"""
 
 FROM_CLIENT: Final = frozenset({*COMMANDS, Keepalive, CloseAtEnd, Waits})
 
@@ -87,7 +89,7 @@ class ClientsHost(Protocol):
 
 
 class Clients:
-    """All accepted connections. `accept` makes one for each socket; `sweep` ends those that never say who they are."""
+    """All accepted connections. `accept` makes one for each socket; `sweep` drops those whose handshake times out."""
 
     def __init__(
         self, host: ClientsHost, outgoing: Outgoing, credentials: Credentials, limiter: LogLimiter, most: int
@@ -97,31 +99,30 @@ class Clients:
         self.credentials = credentials
         self._limiter = limiter
         self.most = most
-        self.made_room = 0
-        """How often a stranger had to go since there were too many connections."""
+        self.times_full = 0
+        """How often a connection came while the limit was reached."""
         self.numbers = itertools.count(1)
-        # Invariant: a connection stands in _all until it is lost, and in _strangers (oldest first) until its handshake
-        # is done; in _clients, by number, from then on if it is a client or an operator.
-        self._all: dict[_Accepted, None] = {}  # in the order they came: a simulated world has to repeat itself
+        # Invariant: a connection is in _all until it is lost, and in _strangers (oldest first) until its handshake is
+        # done. From then on a client or an operator is in _clients, by number.
+        self._all: dict[_Accepted, None] = {}  # ordered, so that simulations are repeatable
         self._strangers: OrderedDict[_Accepted, float] = OrderedDict()
         self._clients: dict[int, _Accepted] = {}
         self.stack_requests = StackRequests(self.send)
-        self.may_end = False
-        """Whether anybody came with a grant that ends some day."""
+        self.has_expiring_grants = False
+        """Whether any connection has used a grant with an expiry date."""
 
     def __len__(self) -> int:
         return len(self._clients)
 
     def accept(self) -> BufferedProtocol:
-        """For a socket that was just accepted: the factory asyncio asks for."""
+        """The protocol for a socket that was just accepted."""
         return Incoming(_Accepted(self), self.credentials)
 
     def send(self, number: int, message: ToClient) -> None:
-        """To the client of connection `number`, if it is still there."""
+        """Sends the message on that connection, if it is still open."""
         self.send_all([(number, message)])
 
     def send_all(self, messages: list[tuple[int, ToClient]]) -> None:
-        """The same of several."""
         for number, message in messages:
             connection = self._clients.get(number)
             if connection is None or (connection.is_old and type(message) is Where):
@@ -130,25 +131,24 @@ class Clients:
                 connection.questions -= 1
             body = encode(message)
             if len(body) > limits.FRAME_BYTES_MAX:
-                body = encode(_instead_of(message, len(body)))
-            connection.put(frame(body))
+                body = encode(_too_large(message, len(body)))
+            connection.send_framed(frame(body))
 
     def process(self, number: int) -> int:
-        """The number of the process at the other end; 0: unknown."""
+        """The pid at the other end; 0 if unknown."""
         connection = self._clients.get(number)
         return 0 if connection is None else connection.process
 
     def rights(self, number: int) -> Rights:
-        """What whoever is at the other end may do."""
         return self._clients[number].rights
 
     def proof(self, number: int) -> tuple[Key | None, Grant | None, str]:
-        """What has let him in: the secret, the grant that is made of it, and the name in his certificate."""
+        """What the connection authenticated with: the secret, the grant derived from it, and the certificate's name."""
         connection = self._clients[number]
         return connection.key, connection.grant, connection.name
 
     def hang_up(self, number: int, reason: str) -> None:
-        """The replica wants this client gone; with a reason, that goes to the log."""
+        """Closes the connection, and logs the reason if there is one."""
         connection = self._clients.get(number)
         if connection is not None:
             if reason:
@@ -167,25 +167,22 @@ class Clients:
             connection.hang_up()
 
     def sweep(self) -> float | None:
-        """Cut the strangers whose time is up; when to sweep again, or None when no stranger is left."""
+        """Drops the strangers whose time is up. Returns when to sweep again; None if no stranger is left."""
         now = self.host.now_s()
         while self._strangers:
             connection, deadline = next(iter(self._strangers.items()))
             if deadline > now:
                 return deadline
-            self._forget_stranger(connection, f"said nothing valid within {HANDSHAKE_S:g} s")
+            self._drop_stranger(connection, f"said nothing valid within {HANDSHAKE_S:g} s")
         return None
 
     def grants(self) -> dict[Grant, str]:
-        """Those that are in use, each with where one of its users is."""
+        """The grants in use, each with the address of one of its users."""
         return {each.grant: each.peer_name for each in self._all if each.grant is not None and not each.closed}
 
     def end_outdated(self, now_s: float) -> bool:
-        """End one connection whose secret or grant is worth nothing any more. False: there is none.
-
-        Args:
-            now_s: seconds since 1970.
-
+        """Closes one connection whose credentials are no longer valid at the Unix time `now_s`. False: there is
+        none.
         """
         return any(
             not connection.closed and connection.role is not None and self.end_if_outdated(connection, now_s)
@@ -193,7 +190,7 @@ class Clients:
         )
 
     def end_if_outdated(self, connection: _Accepted, now_s: float) -> bool:
-        """The same of that connection alone."""
+        """Like `end_outdated`, for this connection only."""
         keys, grant, name = self.credentials.keys, connection.grant, connection.name
         if name and self.credentials.rights(name) != connection.rights:
             why = f"what the certificate of {name!r} allows has changed"
@@ -205,17 +202,17 @@ class Clients:
             why = f"the grant {grant.id} {'was revoked' if grant.id in keys.revoked else 'has ended'}"
         else:
             return False
-        self.complain(connection, why, logging.INFO)  # as an operator wanted it; who comes back without is a warning
+        self.complain(connection, why, logging.INFO)  # an operator intended it; a failed reconnect is a warning
         connection.hang_up()
         return True
 
     def complain(self, connection: Connection, why: str, level: int = logging.WARNING) -> None:
-        """One line in the log about a connection that we end."""
+        """Logs why we close a connection."""
         why = why[:WHY_CHARACTERS_MAX]
         self._limiter.warn(self.host.now_s(), f"ended the connection from {connection.peer_name}: {why}", level)
 
-    def tell_old(self, connection: Connection, who: str) -> None:
-        """One line in the log about somebody who speaks as version 0.1.0 did."""
+    def warn_of_old(self, connection: Connection, who: str) -> None:
+        """Logs that a peer uses the handshake of version 0.1.0."""
         text = f"{connection.peer_name} is {who}, and would not notice a relay: upgrade it (--refuse-old-clients)"
         self._limiter.warn(self.host.now_s(), text)
 
@@ -227,16 +224,16 @@ class Clients:
         self.host.came()
         if len(self._all) <= self.most:
             return
-        # A stranger makes room before anybody who showed that he may be here.
-        self.made_room += 1
+        # Strangers are evicted; authenticated connections never are.
+        self.times_full += 1
         oldest = next(iter(self._strangers))
         if oldest is connection:
-            connection.is_surplus = True  # he hears why, if he may know; the next one takes his place
+            connection.is_surplus = True  # told why if it authenticates; evicted by the next one
         else:
-            self._forget_stranger(oldest, f"made room: {self.most} connections are the most (--connections-max)")
+            self._drop_stranger(oldest, f"made room: {self.most} connections are the most (--connections-max)")
 
     def refuses(self, connection: _Accepted) -> bool:
-        """Its handshake is done. Ends it if there was no room when it came, and there is none now."""
+        """After the handshake: closes the connection if there was no room when it came, and there is still none."""
         if not connection.is_surplus or len(self._all) <= self.most:
             return False
         why = f"{self.most} connections are the most (--connections-max)"
@@ -246,10 +243,10 @@ class Clients:
         connection.hang_up()
         return True
 
-    def _forget_stranger(self, connection: _Accepted, why: str) -> None:
+    def _drop_stranger(self, connection: _Accepted, why: str) -> None:
         del self._strangers[connection]
         self.complain(connection, why)
-        connection.cut()
+        connection.abort()
 
     def gone(self, connection: _Accepted) -> None:
         self._all.pop(connection, None)
@@ -265,8 +262,8 @@ class Clients:
             self._clients[connection.number] = connection
 
 
-def _instead_of(message: ToClient, size: int) -> ToClient:
-    """What is said where that message would fit no frame."""
+def _too_large(message: ToClient, size: int) -> ToClient:
+    """The error that replaces a message which does not fit a frame."""
     if isinstance(message, Answer):
         return Answer(message.number, {"error": "the answer is too large: ask for less (by name)"})
     assert isinstance(message, Reply), f"a {type(message).__name__} of {size} bytes"
@@ -286,16 +283,16 @@ class _Accepted(Connection):
         self.number = next(clients.numbers)
         self.role: Role | None = None
         self.key: Key | None = None
-        """The secret that let it in."""
+        """The secret that it authenticated with."""
         self.name = ""
-        """In the certificate that let it in, if there is one."""
+        """The common name in its certificate, if it has shown one."""
         self.rights = Rights()
         self.grant: Grant | None = None
         self.is_surplus = False
-        """Whether all places were taken when it came, and none by a stranger."""
+        """Whether the limit was reached when it came, and there was no other stranger to evict."""
         self.questions = 0
-        """Those of an operator that are not answered yet."""
-        self.got = self._shake_hands
+        """An operator's unanswered queries."""
+        self.on_frame = self._shake_hands
 
     def opened(self) -> None:
         self.limit_unread(UNREAD_BYTES_MAX)
@@ -311,7 +308,7 @@ class _Accepted(Connection):
 
     def pause_writing(self) -> None:
         self._clients.complain(self, f"{UNREAD_BYTES_MAX} bytes wait for it and it does not read")
-        self.cut()
+        self.abort()
 
     def _shake_hands(self, body: bytes) -> None:
         acceptor = self._acceptor
@@ -343,30 +340,30 @@ class _Accepted(Connection):
         role = self.role = acceptor.role
         self.key, self.grant, self.rights = acceptor.key, acceptor.grant, acceptor.rights
         self.is_old = acceptor.is_old
-        if clients.end_if_outdated(self, time.time()):  # the files have changed since its first word
+        if clients.end_if_outdated(self, time.time()):  # the files have changed during the handshake
             return
         if clients.refuses(self):
             return
         self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is Role.REPLICA else limits.COMMAND_BYTES_MAX)
         self.send(encode(clients.host.welcome()))
         if role is Role.CLIENT:
-            self.got = self._from_old_client if acceptor.is_unbound else self._from_client
+            self.on_frame = self._from_old_client if acceptor.is_unbound else self._from_client
         else:
-            self.got = self._from_operator
+            self.on_frame = self._from_operator
             if acceptor.is_unbound:
-                clients.tell_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
+                clients.warn_of_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
         clients.authenticated(self)
         if role is Role.CLIENT and acceptor.rights.namespaces:
             clients.host.client_may(self.number, acceptor.rights)
         if self.grant is not None:
-            clients.may_end = clients.may_end or bool(self.grant.until)
+            clients.has_expiring_grants = clients.has_expiring_grants or bool(self.grant.until)
 
     def _from_old_client(self, body: bytes) -> None:
-        """Its first word says who it is, for whoever has to upgrade it."""
-        self.got = self._from_client
+        """Its first message names the program, for the operator who has to upgrade it."""
+        self.on_frame = self._from_client
         message = decode(body)
         label = message.label if isinstance(message, Open) else "a program that was here before"
-        self._clients.tell_old(self, f"{label!a}, which uses the first release")
+        self._clients.warn_of_old(self, f"{label!a}, which uses the first release")
         self._from_client(body)
 
     def _from_client(self, body: bytes) -> None:

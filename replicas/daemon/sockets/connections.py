@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One socket of the daemon: bytes to frames, and frames to one joined write a turn. Knows no message and no role.
+"""The base of all connections: splits input into frames, and joins a turn's frames into one write. Knows no messages.
 
 Every connection reads into one buffer that all share, since each read is consumed before the next begins; so ten
 thousand idle connections cost no read buffers, and a read never asks the allocator for a quarter of a megabyte.
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 __all__ = ["READ_BYTES", "Connection", "Outgoing", "shared_buffer"]
 
 READ_BYTES: Final = 65536
-"""What one read takes at most. More maps and unmaps memory on each call; less costs calls."""
+"""The size of one read. A larger buffer would map and unmap memory on each call; a smaller one costs more calls."""
 
 LINGER_S: Final = 5.0
-"""How long a connection that we ended may take to carry off our last words."""
+"""How long a connection that we closed may take to flush."""
 
 shared_buffer: Final = memoryview(bytearray(READ_BYTES))
 
 
 class Outgoing:
-    """The connections that have something to say; `flush` writes each of them once.
+    """The connections that have frames to send; `flush` writes each of them once.
 
-    A turn of the daemon sets `held` and flushes when it sees fit; outside of turns what was said leaves soon by itself.
+    A turn of the daemon sets `held` and flushes explicitly. Outside of turns, a flush is scheduled automatically.
     """
 
     __slots__ = ("_soon", "_waiting", "held")
@@ -59,12 +59,12 @@ class Outgoing:
 
 
 class Connection(asyncio.BufferedProtocol):
-    """The base of every connection. Its owner sets `got`, which takes each frame's body, and overrides what it needs.
+    """A framed connection. Its owner sets `on_frame`, which gets each frame's body, and overrides the hooks it needs.
 
-    Whatever `got` raises as ProtocolError, and any bad length, ends this connection by `broken`, and nothing else.
+    A bad length, or a ProtocolError from `on_frame`, calls `broken` and aborts this connection only.
     """
 
-    __slots__ = ("_decoder", "_frames", "_outgoing", "_transport", "both_ways", "closed", "got", "is_old")
+    __slots__ = ("_decoder", "_frames", "_outgoing", "_transport", "both_ways", "closed", "is_old", "on_frame")
 
     def __init__(self, outgoing: Outgoing, body_bytes_max: int) -> None:
         self._outgoing = outgoing
@@ -75,17 +75,17 @@ class Connection(asyncio.BufferedProtocol):
         self.is_old = False
         """Whether the other end is of version 0.1.0."""
         self.both_ways = False
-        """Whether a replica dialed it that reads what comes back."""
-        self.got: Callable[[bytes], None] = self._unexpected
+        """Whether the replica that dialed this connection also reads from it."""
+        self.on_frame: Callable[[bytes], None] = self._unexpected
 
     # --- for the owner
 
     def send(self, body: bytes) -> None:
-        """Put one frame to the write of this turn."""
-        self.put(frame(body))
+        """Adds a frame to this turn's write."""
+        self.send_framed(frame(body))
 
-    def put(self, framed: bytes) -> None:
-        """The same of one that has its length before it."""
+    def send_framed(self, framed: bytes) -> None:
+        """Like `send`, for a body that already has its length prefix."""
         if self.closed:
             return
         frames = self._frames
@@ -93,8 +93,8 @@ class Connection(asyncio.BufferedProtocol):
             self._outgoing.add(self)
         frames.append(framed)
 
-    def say(self, framed: bytes) -> None:
-        """The same at once, or behind what waits."""
+    def send_now(self, framed: bytes) -> None:
+        """Like `send_framed`, but writes at once unless other frames are waiting."""
         if self._frames:
             self._frames.append(framed)
         elif not self.closed:
@@ -111,7 +111,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
     def hang_up(self) -> None:
-        """End the connection, after what was sent so far has left."""
+        """Closes the connection once all that was sent has left."""
         if self.closed:
             return
         self.flush()
@@ -119,18 +119,17 @@ class Connection(asyncio.BufferedProtocol):
         if self._transport is not None:
             self._transport.close()
             if self._transport.get_write_buffer_size():
-                # It waits for the other side to read what is left; one that never does must not keep the descriptor.
+                # A peer that never reads the rest must not keep the descriptor.
                 asyncio.get_running_loop().call_later(LINGER_S, self._transport.abort)
 
-    def cut(self) -> None:
-        """End the connection at once; what has not left is lost."""
+    def abort(self) -> None:
+        """Closes the connection at once; unsent data is lost."""
         self.closed = True
         self._frames.clear()
         if self._transport is not None:
             self._transport.abort()
 
     def expect_bodies_up_to(self, size: int) -> None:
-        """From here on bodies of `size` bytes are in order."""
         self._decoder.body_bytes_max = size
 
     @property
@@ -141,7 +140,7 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def process(self) -> int:
-        """The number of the process at the other end of a Unix socket; 0 where the kernel cannot say."""
+        """The pid at the other end of a Unix socket; 0 if unknown."""
         return 0 if (peer := self._peer) is None else peer.process
 
     @property
@@ -160,23 +159,22 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def socket(self) -> socket.socket | None:
-        """Below it, for what only the kernel knows."""
         return self._transport.get_extra_info("socket") if self._transport is not None else None
 
     def move_to(self, transport: asyncio.Transport) -> None:
-        """What is said from now on leaves by this transport."""
+        """Writes through this transport from now on."""
         self._transport = transport
 
-    # --- for whoever overrides
+    # --- for subclasses
 
     def opened(self) -> None:
-        """The connection is there."""
+        """Called when the connection is established."""
 
     def lost(self) -> None:
-        """The connection has ended, whoever ended it. Called once."""
+        """Called once, when the connection has closed for any reason."""
 
     def broken(self, why: str) -> None:
-        """The other side sent bytes that are not our protocol; the connection is cut after this."""
+        """Called when the peer has violated the protocol; the connection is then aborted."""
 
     # --- asyncio's side
 
@@ -194,7 +192,7 @@ class Connection(asyncio.BufferedProtocol):
         self.lost()
 
     def eof_received(self) -> bool:
-        self.hang_up()  # it may still read what was sent so far, and not take for ever
+        self.hang_up()  # the peer may still read what was sent so far, for LINGER_S
         return False
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -206,7 +204,7 @@ class Connection(asyncio.BufferedProtocol):
             for body in self._decoder.feed(shared_buffer[:nbytes]):
                 if self.closed:
                     return
-                self.got(body)
+                self.on_frame(body)
         except ProtocolError as error:
             self._refuse(str(error))
         else:
@@ -216,7 +214,7 @@ class Connection(asyncio.BufferedProtocol):
     def _refuse(self, why: str) -> None:
         if not self.closed:
             self.broken(why)
-            self.cut()
+            self.abort()
 
     def _unexpected(self, body: bytes) -> None:
         raise ProtocolError(f"a frame of {len(body)} bytes that nobody asked for")

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica proves, shows and accepts: the keys in its secret file, the certificates that are made of them, and
-one that somebody else has issued.
+"""A replica's credentials: the keys in its secret file, the certificates derived from them, and one from an authority.
 
-The files are the only truth. They are read again when they have changed, and as long as they cannot be used, what they
-held before is in force.
+The files are read again when they change. While a changed file is unusable, its previous contents stay in force.
 """
 
 from __future__ import annotations
@@ -34,17 +32,17 @@ __all__ = ["Credentials", "Unencrypted", "credentials"]
 
 
 class Unencrypted(Exception):
-    """Nothing can be encrypted here; the text says what is missing."""
+    """TLS is not available; the text says what is missing."""
 
 
 class Credentials:
-    """See above.
+    """What a replica authenticates itself and others with.
 
     Args:
-        keys: of the group; None where only a Unix socket is listened on.
-        path: of the file that they are from; None: they are from none.
-        issued: the files of a certificate that somebody else has issued, and of the names in others'.
-        takes_old: whether the handshake of version 0.1.0 is good enough on this machine.
+        keys: the group's secrets; None if only a private Unix socket is listened on.
+        path: the file that they were read from, if any.
+        issued: the files of a certificate from an authority, and the file of names.
+        takes_old: whether the handshake of version 0.1.0 is accepted within this machine.
 
     Raises:
         NotAuthenticated: the issued certificate cannot be used.
@@ -64,14 +62,14 @@ class Credentials:
         self._path = path
         self._files = issued
         self._issued = None if issued is None else CertificateFiles(*issued, self._choose)
-        self._seen = self._look()
-        self._said = ""
-        self._shown: dict[str, tuple[ssl.SSLContext, Binding]] = {}
-        """By the group that a connector asks for, the certificate that it is shown."""
+        self._stamps = self._file_stamps()
+        self._logged_error = ""
+        self._contexts: dict[str, tuple[ssl.SSLContext, Binding]] = {}
+        """The certificate of each secret, by the name that a connector asks for (`Key.group`)."""
 
     def identities(self, address: Address) -> list[Identity | None]:
-        """What to dial that address with, in turns: while a group moves from one sort to the other, some replicas have
-        only one of them.
+        """The identities to try in turn at that address: while a group migrates between secrets and certificates, some
+        replicas accept only one kind.
         """
         if address.path or self.keys is None:
             return [self.keys.first if self.keys is not None and self.keys.all else None]
@@ -79,28 +77,29 @@ class Credentials:
 
     # --- the files
 
-    def renewed(self) -> str:
-        """What has changed, if the files hold something else than before; that is in force from now on."""
-        seen = self._look()
-        if seen == self._seen or self.keys is None:
+    def reload(self) -> str:
+        """Reads the files again if they have changed. Returns a line for the log; "" if nothing has changed."""
+        stamps = self._file_stamps()
+        if stamps == self._stamps or self.keys is None:
             return ""
         try:
-            keys = self.keys if self._path is None else _secrets_alone(load_keys(self._path), self._path)
+            keys = self.keys if self._path is None else _without_grants(load_keys(self._path), self._path)
             issued = None if self._files is None else CertificateFiles(*self._files, self._choose)
         except (OSError, NotAuthenticated) as error:  # it may be in the middle of being copied
-            if str(error) != self._said:
-                self._said = str(error)
+            if str(error) != self._logged_error:
+                self._logged_error = str(error)
                 log.warning("a changed file is not used, and what it held before still is: %s", error)
             return ""
-        news = _secrets_news(keys) if seen[0] != self._seen[0] else "the files of certificates have changed"
-        self._seen, self._said = seen, ""
+        news = _secrets_news(keys) if stamps[0] != self._stamps[0] else "the files of certificates have changed"
+        self._stamps, self._logged_error = stamps, ""
         self.keys, self._issued = keys, issued
-        if self._shown:
-            self._shown = {key.group: self._shown.get(key.group) or _certified(key, self._choose) for key in keys.all}
+        if self._contexts:
+            self._contexts = {
+                key.group: self._contexts.get(key.group) or _context_for(key, self._choose) for key in keys.all
+            }
         return news
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
-        """What changes with the files."""
+    def _file_stamps(self) -> list[tuple[int, int, int] | None]:
         paths = [self._path]
         if self._files is not None:
             certificates, names = self._files
@@ -109,54 +108,54 @@ class Credentials:
 
     @property
     def ends_s(self) -> float:
-        """When the certificate ends that was issued, in seconds since 1970; one that is made of a secret never does."""
+        """When the issued certificate expires, as Unix time. One that derives from a secret never does."""
         return float("inf") if self._issued is None else self._issued.ends_s
 
     # --- encrypted connections
 
     def accept(self) -> Channel:
-        """The end of one that came.
+        """The TLS state for an accepted connection.
 
         Raises:
-            Unencrypted: there can be none.
+            Unencrypted: TLS is not available.
 
         """
-        from dthreading.wire.tls_channel import Channel  # noqa: PLC0415 - `ssl` takes long, and a lone machine needs none
+        from dthreading.wire.tls_channel import Channel  # noqa: PLC0415 - `ssl` is slow to import
 
         self.prepare()
         if self._issued is not None:
             return Channel(self._issued.context)
         if self.keys is None or not self.keys.all:
             raise Unencrypted("this replica has no secret to make a certificate of")
-        return Channel(self._shown[self.keys.first.group][0])
+        return Channel(self._contexts[self.keys.first.group][0])
 
     def shown(self, channel: Channel) -> Binding:
-        """How an accepted connection is bound: by what was shown there."""
+        """The channel binding of an accepted connection: the certificate that we presented on it."""
         if self._issued is not None and channel.context is self._issued.context:
             return self._issued.binding._replace(certified=bool(channel.other))
-        return next(binding for context, binding in self._shown.values() if context is channel.context)
+        return next(binding for context, binding in self._contexts.values() if context is channel.context)
 
     def rights(self, name: str) -> Rights | None:
-        """What the owner of the certificate with that common name may do; None: nobody has shown one."""
+        """The rights of the certificate with that common name; None if no certificate was presented."""
         return None if self._issued is None or not name else self._issued.names.rights(name)
 
     def prepare(self) -> None:
-        """Make the certificates, unless they are there.
+        """Makes the secrets' certificates, unless that is done.
 
         Raises:
-            Unencrypted: it cannot be.
+            Unencrypted: `cryptography` is missing.
 
         """
-        if self._shown or self.keys is None or not self.keys.all:
+        if self._contexts or self.keys is None or not self.keys.all:
             return
         try:
-            self._shown = {key.group: _certified(key, self._choose) for key in self.keys.all}
+            self._contexts = {key.group: _context_for(key, self._choose) for key in self.keys.all}
         except ImportError:
             raise Unencrypted(NEEDED) from None
 
     def _choose(self, name: str | None) -> ssl.SSLContext | None:
-        """A connector says whose certificate it wants to see; None: the usual one will do."""
-        found = self._shown.get(name or "")
+        """The SNI callback: the certificate that a connector asks for; None for the default."""
+        found = self._contexts.get(name or "")
         return None if found is None else found[0]
 
 
@@ -174,17 +173,17 @@ def _stamp(path: Path) -> tuple[int, int, int] | None:
     return status.st_ino, status.st_size, status.st_mtime_ns
 
 
-def _certified(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
+def _context_for(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
     from dthreading.wire.tls_channel import server_context  # noqa: PLC0415 - as above
 
     certificate, pem = make_certificate(key.secret, key.group)
-    with as_file(pem) as path:  # `ssl` takes nothing else
+    with as_file(pem) as path:  # `ssl` loads keys only from files
         return server_context(path, choose), Binding.to_certificate(certificate)
 
 
 def credentials(options: Options) -> Credentials:
-    """What guards the port. A Unix socket in a folder of our own needs nothing; one that we were handed may be open to
-    other users, who prove that they know the secret, if there is one.
+    """Loads what the options name. A Unix socket in a private folder needs nothing. An inherited one may be open to
+    other users, who then authenticate with the secret, if there is one.
 
     Raises:
         BadOptions: the file cannot be used, or nothing can be encrypted though others are to connect.
@@ -228,9 +227,9 @@ def _usable(made: Callable[[], Credentials]) -> Credentials:
 def _keys(options: Options, path: Path) -> Keys:
     shared = bool(options.join) or (len(options.cluster) > 1 and not options.address.is_local)
     try:
-        return _secrets_alone(load_keys(path) if shared else make_keys(path), path)
+        return _without_grants(load_keys(path) if shared else make_keys(path), path)
     except NotAuthenticated:
-        raise  # an OSError, too: a PermissionError
+        raise  # it is a PermissionError, which the next clause would catch
     except OSError as error:
         if shared and isinstance(error, FileNotFoundError):
             whose = (
@@ -243,7 +242,7 @@ def _keys(options: Options, path: Path) -> Keys:
         raise BadOptions(f"cannot use the secret file {path}: {error.strerror}") from None
 
 
-def _secrets_alone(keys: Keys, path: Path) -> Keys:
+def _without_grants(keys: Keys, path: Path) -> Keys:
     if any(key.grant for key in keys.all):
         raise NotAuthenticated(f"{path} holds a grant, which is for clients: a replica needs the group's secret itself")
     return keys

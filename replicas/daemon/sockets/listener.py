@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The socket that a replica listens on, the secret that guards it, and the descriptors that it may use."""
+"""Binds the sockets that a replica listens on, rebinds when the machine's address changes, and budgets descriptors."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from dthreading.wire.private_files import make_folders
 from dthreading.wire.unix_sockets import PATH_BYTES_MAX, connect, nameable
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.sockets.streams import Server
 
 if TYPE_CHECKING:
     from asyncio import BufferedProtocol
@@ -27,42 +28,43 @@ if TYPE_CHECKING:
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.options import Options
 
-__all__ = ["Listener", "bind", "known_address", "listen", "place", "raise_descriptor_limit", "spare_descriptors"]
+__all__ = ["Listener", "bind", "inode", "known_address", "listen", "raise_descriptor_limit", "spare_descriptors"]
 
 BACKLOG: Final = 1024
 """Connections that the kernel holds for us between two turns of the loop."""
 
 NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
-"""A machine without IPv6 may have ::1 for `localhost` in its files all the same."""
+"""Errors after which the name's next address is tried: `localhost` may resolve to ::1 on a machine without IPv6."""
 
 TAKEN_S: Final = 10.0
-"""How long the port may be that of somebody's connection: most are short."""
+"""How long to wait while an outgoing connection occupies the port; most are short."""
 
-TAKEN_LOOK_S: Final = 0.1
+TAKEN_POLL_S: Final = 0.1
 
-STAYS_LOOK_S: Final = 3.0
-"""How often a replica looks whether its address is still there: as long as a silence that the log does not tell."""
+ADDRESS_POLL_S: Final = 3.0
+"""How often a replica checks that the machine still has its address: as long as a silence that is not logged."""
 
 OTHER_DESCRIPTORS: Final = 200
 """Log segments, snapshots, links to other replicas, the loop's own: what is not an accepted connection."""
 
 PROCESSES_MAX: Final = 4000
-"""The sessions of this machine whose processes are watched, at a descriptor each: as many as Python programs fit on it.
-The locks of any others pass on when their leases end."""
+"""The most local processes that are watched, at a descriptor each: as many Python programs as fit on a machine. The
+locks of any others pass on when their leases expire.
+"""
 
-WHY: Final = {
+ADVICE: Final = {
     errno.EADDRINUSE: "another process listens there already: end it, or take another port",
     errno.EADDRNOTAVAIL: "this machine has no such address: name one of its own, and with --advertise what others use",
     socket.EAI_NONAME: "that name is not known here: write an address, or make the name known (DNS, /etc/hosts)",
 }
-"""What to do about it, where that can be said."""
+"""What the operator can do about each error."""
 
 
 def listen(options: Options) -> socket.socket:
     """The socket, bound and listening.
 
     Raises:
-        BadOptions: it cannot be; the text says why.
+        BadOptions: with the reason why that failed.
 
     """
     try:
@@ -71,7 +73,7 @@ def listen(options: Options) -> socket.socket:
         elif options.listen.path:
             listening = _unix(Path(options.listen.path), any_length=options.embedded)
         else:
-            listening = _tcp_in_time(options.listen)
+            listening = _bind_when_free(options.listen)
         listening.setblocking(False)
         listening.listen(BACKLOG)
     except OSError as error:
@@ -80,35 +82,35 @@ def listen(options: Options) -> socket.socket:
 
 
 def _why(error: OSError) -> str:
-    return WHY.get(error.errno or 0, error.strerror or str(error))
+    return ADVICE.get(error.errno or 0, error.strerror or str(error))
 
 
 def bind(option: str, address: Address, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
-    """Another socket, for the service that this option asks for.
+    """Binds a further socket, for the service of that option.
 
     Raises:
-        BadOptions: it cannot be; the text says why.
+        BadOptions: with the reason why that failed.
 
     """
     try:
-        return _internet(address, kind)
+        return _bind_first(address, kind)
     except OSError as error:
         why = "a port below 1024 takes CAP_NET_BIND_SERVICE" if error.errno == errno.EACCES else _why(error)
         raise BadOptions(f"cannot serve {option} at {address}: {why}") from None
 
 
 def known_address(options: Options, listening: socket.socket) -> Address:
-    """What others find a group of one at: port 0 asks the system for a free one."""
+    """The advertised address of a group of one, with the real port if port 0 was asked for."""
     address, bound = options.address, listening.getsockname()
     if address.path:
         return address
     if address == options.listen and address.is_local:
-        return Address(*bound[:2])  # `localhost` is a number to whoever is told of it
+        return Address(*bound[:2])  # clients are told the numeric address of `localhost`
     return address._replace(port=address.port or bound[1])
 
 
-def place(path: str) -> tuple[int, int] | None:
-    """Which file stands there; None: none. A socket that is still open keeps its number from being given out again."""
+def inode(path: str) -> tuple[int, int] | None:
+    """Identifies the file at `path`; None if there is none. An open socket's inode number is not reused."""
     try:
         status = os.stat(path)  # noqa: PTH116 - "" is no path at all, not this folder
     except OSError:
@@ -116,15 +118,15 @@ def place(path: str) -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-def _tcp_in_time(address: Address) -> socket.socket:
-    """Waits a while where no listener has the port, but a connection: the system gives outgoing ones any port that is
-    free, this one too while the replica was away.
+def _bind_when_free(address: Address) -> socket.socket:
+    """Waits a while if a connection holds the port rather than a listener: the kernel may have given it to an outgoing
+    connection while the replica was down.
     """
     until_s = time.monotonic() + TAKEN_S
-    said = False
+    logged = False
     while True:
         try:
-            return _internet(address, socket.SOCK_STREAM)
+            return _bind_first(address, socket.SOCK_STREAM)
         except OSError as error:
             if error.errno != errno.EADDRINUSE or _has_listener(address.port):
                 raise
@@ -133,10 +135,10 @@ def _tcp_in_time(address: Address) -> socket.socket:
                     f"cannot listen on {address}: a connection of another program has that port, which the system gave"
                     " it; take one that it gives to nobody (on Linux, one outside of net.ipv4.ip_local_port_range)"
                 ) from None
-        if not said:
-            said = True
+        if not logged:
+            logged = True
             log.warning("a connection of another program has port %d: waiting up to %g s", address.port, TAKEN_S)
-        time.sleep(TAKEN_LOOK_S)
+        time.sleep(TAKEN_POLL_S)
 
 
 def _has_listener(port: int) -> bool:
@@ -149,8 +151,8 @@ def _has_listener(port: int) -> bool:
     return False
 
 
-def _internet(address: Address, kind: socket.SocketKind) -> socket.socket:
-    """Of the addresses that the host's name means, the first that this machine has: clients try all of them."""
+def _bind_first(address: Address, kind: socket.SocketKind) -> socket.socket:
+    """Binds the first of the name's addresses that this machine has. Clients try all of them."""
     try:
         *others, last = socket.getaddrinfo(address.host, address.port, type=kind)
     except UnicodeError:
@@ -168,7 +170,7 @@ def _bound(found: tuple[Any, ...]) -> socket.socket:
     family, kind, protocol, _, target = found
     listening = socket.socket(family, kind, protocol)
     try:
-        if kind == socket.SOCK_STREAM:  # for UDP it would mean that two may have one port
+        if kind == socket.SOCK_STREAM:  # for UDP it would let two processes share the port
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listening.bind(target)
     except BaseException:
@@ -203,7 +205,7 @@ def _unix(path: Path, *, any_length: bool) -> socket.socket:
 def _check_private(folder: Path) -> None:
     try:
         make_folders(folder.parent)
-        folder.mkdir(mode=0o700, exist_ok=True)  # whose user we are, whatever it stands in
+        folder.mkdir(mode=0o700, exist_ok=True)  # owned by our user, whoever owns its parent
         status = folder.stat()
     except OSError as error:
         raise BadOptions(f"cannot listen in {folder}: {error.strerror}") from None
@@ -230,8 +232,8 @@ def _remove_stale(path: Path) -> None:
 
 
 class Listener:
-    """Accepts connections, also when the machine gets another address meanwhile: the name that was listened on means
-    that one then, and nobody could reach the former. At the end the first socket is its owner's to close.
+    """Accepts connections. If the machine loses the bound address, this resolves the name again and binds the new one.
+    The owner closes the first socket.
     """
 
     def __init__(
@@ -241,15 +243,14 @@ class Listener:
         self._accept = accept
         self._loop = loop
         self._first = self._socket = first
-        self._server = loop.serve(first, accept, BACKLOG)
+        self._server = Server(loop, first, accept, BACKLOG)
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
-        self._said = ""
+        self._logged_error = ""
         if options.listen_fd is None and not options.listen.is_local:
-            self._timer = loop.call_later(STAYS_LOOK_S, self._look)
+            self._timer = loop.call_later(ADDRESS_POLL_S, self._check_address)
 
     def close(self) -> None:
-        """Accept nobody any more."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -257,34 +258,36 @@ class Listener:
         if self._socket is not self._first:
             self._socket.close()
 
-    def _look(self) -> None:
+    def _check_address(self) -> None:
         if _is_ours(self._socket):
-            self._timer = self._loop.call_later(STAYS_LOOK_S, self._look)
-        else:  # To look a name up may take long, so a thread does it.
+            self._timer = self._loop.call_later(ADDRESS_POLL_S, self._check_address)
+        else:  # Name resolution may block, so a thread does it.
             self._loop.run_in_executor(None, listen, self._options).add_done_callback(self._move)
 
     def _move(self, looked_up: asyncio.Future[socket.socket]) -> None:
-        """No task: one that is cancelled at the end would drop the socket that its thread still finds."""
+        """A callback, not a task: a task that is cancelled at shutdown would leak the socket that its thread still
+        opens.
+        """
         try:
             found = looked_up.result()
         except BadOptions as error:  # there is no other address yet, or something else has the port there
             found = None
-            if str(error) != self._said:
-                self._said = str(error)
+            if str(error) != self._logged_error:
+                self._logged_error = str(error)
                 log.warning("nobody can reach this replica, for its address is gone: %s", error)
         if found is not None and (self._closed or _is_loopback(found)):
-            found.close()  # a machine without any address may know its own name as 127.0.0.2, which it never loses
+            found.close()  # a machine without an address may resolve its name to 127.0.0.2, and we would stay there
             found = None
         if self._closed:
             return
         if found is not None:
             former, new = self._socket.getsockname()[0], found.getsockname()[0]
             self._server.close()
-            self._socket.close()  # it would have the port if this address comes back, and take connections for nobody
-            self._socket, self._said = found, ""
-            self._server = self._loop.serve(found, self._accept, BACKLOG)
+            self._socket.close()  # if its address came back, it would hold the port and accept for nobody
+            self._socket, self._logged_error = found, ""
+            self._server = Server(self._loop, found, self._accept, BACKLOG)
             log.info("%s is no address of this machine any more: this replica listens at %s from now on", former, new)
-        self._timer = self._loop.call_later(STAYS_LOOK_S, self._look)
+        self._timer = self._loop.call_later(ADDRESS_POLL_S, self._check_address)
 
 
 def _is_ours(bound: socket.socket) -> bool:
@@ -292,7 +295,7 @@ def _is_ours(bound: socket.socket) -> bool:
     try:
         with socket.socket(bound.family, socket.SOCK_DGRAM) as probe:
             probe.bind((bound.getsockname()[0], 0))
-    except OSError as error:  # of any other kind, like too few descriptors, it says nothing about the address
+    except OSError as error:  # other errors, such as EMFILE, say nothing about the address
         return error.errno != errno.EADDRNOTAVAIL
     return True
 
@@ -302,7 +305,7 @@ def _is_loopback(bound: socket.socket) -> bool:
 
 
 def raise_descriptor_limit(connections_max: int) -> int:
-    """Ask for enough descriptors; how many connections they really allow."""
+    """Raises RLIMIT_NOFILE as far as needed and allowed. Returns how many connections then fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = connections_max + OTHER_DESCRIPTORS + PROCESSES_MAX
     if hard != resource.RLIM_INFINITY:
@@ -316,7 +319,7 @@ def raise_descriptor_limit(connections_max: int) -> int:
 
 
 def spare_descriptors(connections: int) -> int:
-    """How many there are for watching processes, which takes none from so many connections."""
+    """How many descriptors are left for watching processes, beside that many connections."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return PROCESSES_MAX

@@ -1,44 +1,76 @@
 # SPDX-License-Identifier: Apache-2.0
 """The links between replicas. Each replica dials every other one, and sends on the connection that it dialed.
 
-So a link has one owner who mends it, and no two ends ever argue about which of two connections counts. The first
-frame after the handshake says who speaks and whom he means to reach; whoever is wrong about it is refused by name. A
-message for a link that is down, or whose other side does not read, is dropped: Paxos sends again what matters, and old
-news in a long queue would only delay the new.
+So each link has one owner, which redials it, and two ends never disagree about which connection counts. A message for a
+link that is down or clogged is dropped: Paxos resends what matters, and a long queue would only delay newer messages.
+
+A network can cut a link silently, by losing packets or forgetting a NAT mapping. So the dialer also checks that the
+peer's machine shows signs of life (`dead_peers`).
 """
 
 from __future__ import annotations
 
+import asyncio
+import errno
+import logging
+import os
 import socket
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
-from dthreading.errors import ProtocolError
-from dthreading.wire import dead_peers
-from dthreading.wire.codec import encode
+from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.wire import dead_peers, limits
+from dthreading.wire.auth import ENCRYPT, Connector, Relayed
+from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import Rejected
+from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
-from replicas.daemon.sockets.peer_link import Dialer, LinkHost
+from replicas.daemon.sockets.tls_streams import binding, dial
 from replicas.paxos.messages import Accept, Accepted
+from replicas.paxos.values import Ballot
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import LATER, MET_MAX, Objection
+from replicas.replica.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, Objection
 from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
+    from dthreading.wire.identity import Identity
     from replicas.daemon.log_output import LogLimiter
     from replicas.daemon.loop import Loop
-    from replicas.daemon.sockets.connections import Connection, Outgoing
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Peers", "dialable"]
 
+DIAL_S_MIN: Final = 0.05
+"""The first pause before a link is dialed again; it doubles, with jitter, up to `DIAL_S_MAX`."""
+
+DIAL_S_MAX: Final = 1.0
+"""A replica that comes back is linked within this time. A refused connection on loopback costs 50 us."""
+
+CLOSED: Final = "it closed the connection during the handshake"
+
+RESTARTING: Final = frozenset({os.strerror(errno.ECONNREFUSED), CLOSED})
+"""The failures of a peer that is restarting or not started yet. They are no warnings: a lasting silence is a worry."""
+
+SETTLED_S: Final = 1.0
+"""A link to a peer that has refused us before is logged only after this long, since it may refuse us again."""
+
+HANDSHAKE_S: Final = 5.0
+"""From connect to welcome. A stopped process accepts connections in its kernel, and never answers."""
+
+UNREAD_BYTES_MAX: Final = 8 * limits.FRAME_BYTES_MAX
+"""The most that is buffered for a replica. Beyond it, messages are dropped until a quarter is left."""
+
+
+ACCEPTED_PREFIX: Final = codec.encode(Accepted(Ballot(1, 1), 1, 1, 0))[:2]
+"""How every encoded `Accepted` begins: the number of fields, and the tag."""
+
 
 def dialable(addresses: dict[int, str]) -> dict[int, Address]:
-    """Whom there can be a link to. What the log says is there for good, so what is no address must end nobody."""
+    """The addresses that parse. The log cannot be corrected, so an invalid address in it must not end the process."""
     others = {}
     for replica, text in addresses.items():
         try:
@@ -48,9 +80,18 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
     return others
 
 
-class PeersHost(LinkHost, Protocol):
+class PeersHost(Protocol):
     """What the links need of the daemon around them."""
 
+    def introduction(self, to: int) -> Introduction: ...
+    def removed(self, sentence: str) -> None:
+        """A member reports that this replica was removed from the group."""
+
+    def given_up(self, sentence: str) -> None:
+        """A peer reports that its group has replaced ours."""
+
+    def link_up(self, replica: int) -> None: ...
+    def luck(self) -> float: ...
     def introduced(self, introduction: Introduction) -> Objection | None:
         """A peer has dialed us. Returns why its link is refused; None if it is accepted."""
 
@@ -73,36 +114,36 @@ class Peers:
         self.credentials = credentials
         self._limiter = limiter
         self._loop = loop
-        self._dialers: dict[int, Dialer] = {}
-        self._came: dict[int, Connection] = {}
-        self._refused: set[str] = set()
-        """The reasons that the log has had: who is refused comes again every second, until it is mended."""
-        self._heard = b""
-        self._meant: PeerMessage
-        """What the last message of any of them was, in bytes and by its meaning."""
+        self._dialers: dict[int, _Dialer] = {}
+        self._incoming: dict[int, Connection] = {}
+        self._logged_refusals: set[str] = set()
+        """Each reason is logged once, since a refused peer dials again every second."""
+        self._last_body = b""
+        self._last_message: PeerMessage
+        """The last message from any peer, decoded; `_last_body` is its bytes."""
 
     def link(self, others: dict[int, Address]) -> None:
-        """Have links with these, from now on, and with nobody else."""
+        """Keeps links with exactly these replicas from now on."""
         for replica, dialer in list(self._dialers.items()):
             if others.get(replica) != dialer.address:
                 dialer.stop()
                 del self._dialers[replica]
-        for replica, connection in list(self._came.items()):
+        for replica, connection in list(self._incoming.items()):
             if replica not in others:
-                # If it was taken out of the group, it hears so when it comes again.
-                del self._came[replica]
+                # If it was removed from the group, it is told so when it dials again.
+                del self._incoming[replica]
                 connection.hang_up()
         for replica, address in others.items():
             if replica not in self._dialers:
-                self._dialers[replica] = dialer = Dialer(self, replica, address, self._loop)
+                self._dialers[replica] = dialer = _Dialer(self, replica, address, self._loop)
                 dialer.dial()
 
     def send(self, replica: int, message: PeerMessage) -> None:
-        """To that replica, if its link is up and not clogged."""
+        """Sends the message if the link is up and not clogged."""
         self.send_all([(replica, message)])
 
     def send_all(self, messages: list[tuple[int, PeerMessage]]) -> None:
-        """The same of several. What stands there for one after the other is encoded once."""
+        """Like `send`. A message that goes to several replicas in a row is encoded once."""
         encoded, framed = None, b""
         for replica, message in messages:
             dialer = self._dialers.get(replica)
@@ -111,19 +152,19 @@ class Peers:
                 continue
             if message is not encoded:
                 encoded, framed = message, frame(codec.encode(message))
-            if type(message) is Accept:  # it has all that this turn proposes, so there is nothing to wait for
-                link.say(framed)
+            if type(message) is Accept:  # it holds all that this turn proposes, so nothing would join it
+                link.send_now(framed)
             else:
-                link.put(framed)
+                link.send_framed(framed)
 
     def send_synced(self, messages: list[tuple[int, PeerMessage]]) -> None:
-        """What has waited for the disk. An acknowledgement leaves at once, the way that the proposal came: where both
-        ends speak in turn, the kernels need no packets that say only that another one has arrived.
+        """Sends what has waited for the disk. An acknowledgement leaves at once, on the connection that its Accept came
+        on: when both ends send in turn, TCP needs no separate ACK packets.
         """
         for replica, message in messages:
-            came = self._came.get(replica)
-            if type(message) is Accepted and came is not None and came.both_ways and not came.closed:
-                came.say(frame(codec.encode(message)))
+            incoming = self._incoming.get(replica)
+            if type(message) is Accepted and incoming is not None and incoming.both_ways and not incoming.closed:
+                incoming.send_now(frame(codec.encode(message)))
             else:
                 self.send(replica, message)
 
@@ -131,15 +172,15 @@ class Peers:
         """End all links and dial no more."""
         for dialer in self._dialers.values():
             dialer.stop()
-        for connection in list(self._came.values()):
+        for connection in list(self._incoming.values()):
             connection.hang_up()
 
     def introduce_again(self) -> None:
-        """The group was formed: all links begin anew, so that both ends of each are checked against its members."""
+        """The group was formed: redials all links, so that both ends of each are checked against its members."""
         for dialer in self._dialers.values():
             dialer.redial()
-        came, self._came = self._came, {}
-        for connection in came.values():
+        incoming, self._incoming = self._incoming, {}
+        for connection in incoming.values():
             connection.hang_up()
 
     @property
@@ -149,12 +190,14 @@ class Peers:
 
     @property
     def refusing(self) -> set[int]:
-        """Those that have refused our link, and may do so again in a moment."""
+        """The replicas that have refused our link, and may do so again."""
         return {replica for replica, dialer in self._dialers.items() if dialer.was_refused}
 
     def quiet(self, span_ms: int) -> set[int]:
-        """The replicas that are linked to this one and have said nothing for so long."""
-        sockets = {replica: connection.socket for replica, connection in self._came.items() if not connection.closed}
+        """The replicas that have dialed us, and have sent nothing for this long."""
+        sockets = {
+            replica: connection.socket for replica, connection in self._incoming.items() if not connection.closed
+        }
         return {
             replica
             for replica, raw in sockets.items()
@@ -162,47 +205,255 @@ class Peers:
         }
 
     def came(self, connection: Connection) -> None:
-        """A replica has dialed us and proved that it knows the secret; its next frame introduces it."""
-        connection.got = lambda body: self._introduced(connection, introductions.decode(body))
+        """A replica has dialed us and authenticated; its next frame is its introduction."""
+        connection.on_frame = lambda body: self._introduced(connection, introductions.decode(body))
 
     def complain(self, about: str, why: str) -> None:
-        """One line in the log about a link."""
+        """Logs a rate-limited warning about a link."""
         self._limiter.warn(time.monotonic(), f"{about}: {why}")
 
     def _introduced(self, connection: Connection, introduction: Introduction) -> None:
         refusal = self.host.introduced(introduction)
         if refusal is not None:
-            if refusal.code != LATER and refusal.reason not in self._refused:
-                if len(self._refused) >= MET_MAX:
-                    self._refused.clear()
-                self._refused.add(refusal.reason)
+            if refusal.code != LATER and refusal.reason not in self._logged_refusals:
+                if len(self._logged_refusals) >= MET_MAX:
+                    self._logged_refusals.clear()
+                self._logged_refusals.add(refusal.reason)
                 self.complain(f"refused the link from {connection.peer_name}", refusal.reason)
             connection.send(encode(Rejected(*refusal)))
             connection.hang_up()
             return
         source = introduction.replica
-        former = self._came.get(source)
-        self._came[source] = connection
+        former = self._incoming.get(source)
+        self._incoming[source] = connection
         if former is not None and former is not connection:
-            # The other side has dialed anew, so its old connection is dead; its last words are in order before ours.
+            # The peer has dialed again, so its old connection is dead.
             former.hang_up()
         dialer = self._dialers.get(source)
         if dialer is not None:
             dialer.hurry()
         if introduction.cluster:
-            connection.got = partial(self.from_member, source)
+            connection.on_frame = partial(self.from_member, source)
             connection.both_ways = not connection.is_old
         else:
-            connection.got = lambda body: self._from_unformed(source, codec.decode(body))
+            connection.on_frame = lambda body: self._from_unformed(source, codec.decode(body))
 
     def from_member(self, source: int, body: bytes) -> None:
-        """A replica says that, on a connection that is known for its own."""
-        if body != self._heard:  # else another follower has acknowledged the same
-            self._meant, self._heard = codec.decode(body), body
-        self.host.peer_said(source, self._meant)
+        """Handles a frame on a connection that is known to be that member's."""
+        if body != self._last_body:  # followers often send identical acknowledgements
+            self._last_message, self._last_body = codec.decode(body), body
+        self.host.peer_said(source, self._last_message)
 
     def _from_unformed(self, source: int, message: PeerMessage) -> None:
-        # Whoever is in no group yet, or in none any more, has no vote: all that he can say is what he is.
+        # A replica that is in no group has no vote: it may only report its status.
         if not isinstance(message, FormationStatus):
             raise ProtocolError(f"{type(message).__name__} from a replica that is in no group")
         self.host.peer_said(source, message)
+
+
+class _Dialer:
+    """Keeps one outgoing link: dials, and redials with exponential backoff."""
+
+    def __init__(self, peers: Peers, replica: int, address: Address, loop: Loop) -> None:
+        self.peers = peers
+        self.replica = replica
+        self.address = address
+        self.link: _Dialed | None = None
+        """The connection that is ready to send, once the other side has welcomed us."""
+        self._loop = loop
+        self._current: _Dialed | None = None
+        self._pause_s = DIAL_S_MIN
+        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._stopped = False
+        self.relayed = False
+        """Whether a relay was found in between; then TLS is used, whatever the address."""
+        self._failures = 0
+        self._logged_reason = ""
+        self.was_refused = False
+        self._logged_up = False
+        self._settling: asyncio.TimerHandle | None = None
+
+    def dial(self) -> None:
+        """Makes one attempt. Whatever its outcome, `ended` schedules the next."""
+        self._timer = None
+        if not self._stopped:
+            self._task = self._loop.spawn(self._connect(), f"dial replica {self.replica}")
+
+    def stop(self) -> None:
+        """Dials no more, and closes the connection after what was sent."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._task is not None:
+            self._task.cancel()
+        if self._current is not None:
+            self._current.hang_up()
+
+    def redial(self) -> None:
+        """Drop the connection, if there is one, for a new one at once."""
+        self._pause_s = 0.0
+        if self._current is not None:
+            self._current.hang_up()
+
+    def hurry(self) -> None:
+        """The peer has just dialed us, so it is up: skips the pause before the next attempt."""
+        if self._timer is not None and self._current is None and not self._stopped:
+            self._timer.cancel()
+            self.dial()
+
+    def up(self, link: _Dialed) -> None:
+        """The other side has welcomed us."""
+        self.link = link
+        if self.was_refused:
+            # A refusal comes after the welcome, so logging now would give two lines for each attempt.
+            self._settling = self._loop.call_later(SETTLED_S, self._log_up)
+        else:
+            self._log_up()
+        self.peers.host.link_up(self.replica)
+
+    def _log_up(self) -> None:
+        self._logged_up, self.was_refused, self._pause_s = True, False, DIAL_S_MIN
+        log.info("linked to replica %d at %s", self.replica, self.address)
+
+    def refused(self) -> None:
+        """The peer has refused the link, so the next attempt comes after the longest pause."""
+        self._pause_s = DIAL_S_MAX
+        self.was_refused = True
+
+    def ended(self, link: _Dialed | None, why: str) -> None:
+        """The connection, or the attempt, has ended."""
+        if link is not self._current:
+            return
+        if not why:
+            self._logged_reason = ""
+        else:
+            self._failures += 1
+        if self._settling is not None:
+            self._settling.cancel()
+        if self.link is not None:
+            self.link = None
+            logged_up, self._logged_up = self._logged_up, False
+            if self._pause_s and logged_up:
+                log.info("lost the link to replica %d at %s", self.replica, self.address)
+        self._current = None
+        if why and why != self._logged_reason:
+            # Once per reason: a replica that is down for a day is one line, not 86,400.
+            self._logged_reason = why
+            level = logging.INFO if why in RESTARTING else logging.WARNING
+            log.log(level, "no link to replica %d at %s: %s", self.replica, self.address, why)
+        if self._stopped:
+            return
+        self._timer = self._loop.call_later(self._pause_s * (0.5 + self.peers.host.luck()), self.dial)
+        self._pause_s = min(max(self._pause_s, DIAL_S_MIN) * 2, DIAL_S_MAX)
+
+    async def _connect(self) -> None:
+        identities = self.peers.credentials.identities(self.address)
+        identity = identities[self._failures % len(identities)]
+        link = _Dialed(self, identity)
+        self._current = link
+        try:
+            await dial(self._loop, self.address, link, identity, relayed=self.relayed)
+        except OSError as error:
+            self.ended(link, os.strerror(error.errno) if error.errno else str(error) or "no answer")
+
+
+class _Dialed(Connection):
+    """A connection that we dialed: handshake and introduction, then our messages out and acknowledgements in."""
+
+    __slots__ = ("_connector", "_deadline", "_dialer", "_why", "clogged")
+
+    def __init__(self, dialer: _Dialer, identity: Identity | None) -> None:
+        super().__init__(dialer.peers.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
+        self._dialer = dialer
+        self._why = CLOSED
+        self._connector = Connector(Role.REPLICA, identity, os.urandom(16))
+        self._deadline: asyncio.TimerHandle | None = None
+        self.clogged = False
+        self.on_frame = self._challenged
+
+    def opened(self) -> None:
+        self.limit_unread(UNREAD_BYTES_MAX)
+        if (raw := self.socket) is not None and dead_peers.watch(raw):
+            self._check_alive(raw)
+        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._too_slow)
+        self.send(encode(self._connector.hello(binding(self._transport, "peername"))))
+
+    def lost(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._dialer.ended(self, self._why)
+
+    def broken(self, why: str) -> None:
+        self._why = why
+
+    def pause_writing(self) -> None:
+        self.clogged = True
+        self._dialer.peers.complain(f"replica {self._dialer.replica} does not read", "messages to it are dropped")
+
+    def resume_writing(self) -> None:
+        self.clogged = False
+
+    def _check_alive(self, raw: socket.socket) -> None:
+        if self.closed or raw.fileno() < 0:
+            return
+        if dead_peers.is_silent(raw):
+            self._why = "its machine gives no sign of life"
+            self.abort()
+        else:
+            asyncio.get_running_loop().call_later(dead_peers.LOOK_S, self._check_alive, raw)
+
+    def _too_slow(self) -> None:
+        self._why = f"it did not finish the handshake within {HANDSHAKE_S:g} s"
+        self.abort()
+
+    def _challenged(self, body: bytes) -> None:
+        match decode(body):
+            case Challenge() | BoundChallenge() as challenge:
+                try:
+                    proof = self._connector.challenged(challenge)
+                except NotAuthenticated as error:
+                    self.send(encode(self._connector.parting(error)))
+                    self.flush()
+                    if isinstance(error, Relayed):
+                        self._dialer.relayed = True
+                        raise ProtocolError(str(error)) from None
+                    raise ProtocolError("it could not prove that it knows our secret (--secret-file)") from None
+                self.on_frame = self._welcomed
+                self.send(encode(proof))
+            case message:
+                self._refused(message)
+
+    def _welcomed(self, body: bytes) -> None:
+        match decode(body):
+            case Welcome():
+                assert self._deadline is not None
+                self._deadline.cancel()
+                self.on_frame = self._received
+                self._why = ""
+                self.send(introductions.encode(self._dialer.peers.host.introduction(self._dialer.replica)))
+                self._dialer.up(self)
+            case message:
+                self._refused(message)
+
+    def _received(self, body: bytes) -> None:
+        if body.startswith(ACCEPTED_PREFIX):
+            self._dialer.peers.from_member(self._dialer.replica, body)
+        else:
+            self._refused(decode(body))
+
+    def _refused(self, message: object) -> None:
+        if isinstance(message, Rejected):
+            if message.code == REMOVED:
+                self._dialer.peers.host.removed(message.reason)
+            if message.code == GIVEN_UP:
+                self._dialer.peers.host.given_up(message.reason)
+            if message.code == LATER:
+                self._dialer.was_refused = True  # the pauses keep growing, since "later" may be tomorrow
+                self.hang_up()
+                return
+            if message.code == ENCRYPT:
+                self._dialer.relayed = True
+            self._dialer.refused()
+            raise ProtocolError(f"it refused us: {message.reason}")
+        raise ProtocolError(f"it sent {type(message).__name__} where it should not")

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sockets as the daemon's loop serves them: one that listens, and one that is connected, like asyncio's transports."""
+"""Accepts, connects, reads and writes sockets on the daemon's loop, in the place of asyncio's servers and
+transports.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +11,26 @@ import errno
 import select
 import socket
 from asyncio import BufferedProtocol
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from dthreading.wire.unix_sockets import nameable
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Server", "Stream"]
+    from replicas.daemon.loop import Loop
+
+__all__ = ["Server", "Stream", "connect"]
 
 ACCEPT_PAUSE_S: Final = 1.0
-"""How long nobody is accepted when the machine has no descriptor or memory left for one more."""
+"""How long accepting pauses when the machine is out of descriptors or memory."""
 
-SHORT_OF = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+
+CONNECT_S: Final = 2.0
+"""The timeout for connecting to one address. The kernel retries with exponential backoff, and would be in the middle of
+a long pause when an unreachable host comes back.
+"""
 
 UNREAD_BYTES_HIGH: Final = 64 * 1024
 """asyncio's own limit, until a connection sets another."""
@@ -28,27 +39,48 @@ _READ: Final = select.EPOLLIN
 _WRITE: Final = select.EPOLLOUT
 
 
-class Sockets(Protocol):
-    """Who tells that a socket is ready: the daemon's loop."""
+async def connect(loop: Loop, address: tuple[str, int] | str, protocol: BufferedProtocol) -> Stream:
+    """Connects to a Unix socket's path, or to the first address of a host and port that answers.
 
-    def watch(self, descriptor: int, events: int, ready: Callable[[int], object]) -> None: ...
-    def watch_for(self, descriptor: int, events: int) -> None: ...
-    def forget(self, descriptor: int) -> None: ...
+    Raises:
+        OSError: the error of the last address.
+
+    """
+    if isinstance(address, str):
+        with nameable(address) as name:
+            return await _connect(loop, socket.AF_UNIX, name, protocol)
+    try:
+        found = await loop.getaddrinfo(*address, type=socket.SOCK_STREAM)
+    except (RuntimeError, UnicodeError) as error:  # no thread is available for the lookup, or the name is invalid
+        raise OSError(errno.EAGAIN, str(error)) from error
+    for count, (family, _, _, _, place) in enumerate(found, 1):
+        try:
+            return await _connect(loop, family, place, protocol)
+        except OSError:
+            if count == len(found):
+                raise
+    raise OSError(errno.EADDRNOTAVAIL, "a name without an address")
+
+
+async def _connect(loop: Loop, family: int, place: Any, protocol: BufferedProtocol) -> Stream:
+    made = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        made.setblocking(False)
+        async with asyncio.timeout(CONNECT_S):
+            await loop.sock_connect(made, place)
+    except BaseException:
+        made.close()
+        raise
+    return Stream(loop, made, protocol)
 
 
 class Server:
-    """Accepts, until it is closed."""
+    """Accepts connections, each with a new protocol, until it is closed."""
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        sockets: Sockets,
-        listening: socket.socket,
-        make: Callable[[], BufferedProtocol],
-        backlog: int,
+        self, loop: Loop, listening: socket.socket, make: Callable[[], BufferedProtocol], backlog: int
     ) -> None:
         self._loop = loop
-        self._sockets = sockets
         self._listening = listening
         self._make = make
         self._backlog = backlog
@@ -59,62 +91,57 @@ class Server:
         self._watch()
 
     def close(self) -> None:
-        """Accept nobody any more. The listening socket is its owner's to close."""
+        """Stops accepting. The owner closes the listening socket."""
         if self._pause is not None:
             self._pause.cancel()
         if self._watched:
             self._watched = False
-            self._sockets.forget(self._listening.fileno())
+            self._loop.sockets.forget(self._listening.fileno())
 
     def _watch(self) -> None:
         self._watched = True
-        self._sockets.watch(self._listening.fileno(), _READ, self._ready)
+        self._loop.sockets.watch(self._listening.fileno(), _READ, self._ready)
 
     def _ready(self, _: int) -> None:
         for _ in range(self._backlog):
             try:
                 accepted, _ = self._listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # It stays ready, and there is nothing to be done about it: later, perhaps.
+                # The socket stays readable, so pause rather than spin.
                 self.close()
                 self._pause = self._loop.call_later(ACCEPT_PAUSE_S, self._watch)
-                if error.errno not in SHORT_OF:
+                if error.errno not in OUT_OF_RESOURCES:
                     raise
                 return
             accepted.setblocking(False)
-            Stream(self._loop, self._sockets, accepted, self._make())
+            Stream(self._loop, accepted, self._make())
 
 
 class Stream(asyncio.Transport):
-    """One connected socket, as asyncio's transports are: what is written leaves at once, or when there is room."""
+    """The transport of one connected socket. Data is sent at once, or buffered until there is room."""
 
     __slots__ = (
-        "_closing", "_deaf", "_high", "_loop", "_lost", "_low", "_paused", "_protocol", "_reading", "_socket",
-        "_sockets", "_unsent", "_watched",
+        "_closing", "_high", "_loop", "_lost", "_low", "_paused", "_protocol", "_socket", "_unsent", "_watched",
+        "_write_failed",
     )  # fmt: skip
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, sockets: Sockets, connected: socket.socket, protocol: BufferedProtocol
-    ) -> None:
+    def __init__(self, loop: Loop, connected: socket.socket, protocol: BufferedProtocol) -> None:
         super().__init__()
         self._loop = loop
-        self._sockets = sockets
         self._socket = connected
         self._protocol = protocol
         self._unsent = bytearray()
         self._high = UNREAD_BYTES_HIGH
         self._low = UNREAD_BYTES_HIGH // 4
         self._paused = False
-        """Whether the protocol was told to write no more."""
-        self._reading = True
+        """Whether the protocol's `pause_writing` is in effect."""
         self._closing = False
-        """Nothing is read or newly written; what is unsent still leaves."""
-        self._deaf = False
-        """Nothing that is written reaches the other end any more."""
+        """Nothing more is read or accepted for writing; buffered data is still sent."""
+        self._write_failed = False
         self._lost = False
-        if connected.family != getattr(socket, "AF_UNIX", None):
+        if connected.family != socket.AF_UNIX:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._watched = 0
         self._watch()
@@ -123,12 +150,12 @@ class Stream(asyncio.Transport):
     # --- asyncio.Transport
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        if self._closing or self._deaf or not data:
+        if self._closing or self._write_failed or not data:
             return
         if not self._unsent:
             try:
                 sent = self._socket.send(data)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError:
                 sent = 0
             except OSError as error:
                 self._cannot_write(error)
@@ -176,23 +203,15 @@ class Stream(asyncio.Transport):
     def get_write_buffer_size(self) -> int:
         return len(self._unsent)
 
-    def pause_reading(self) -> None:
-        self._reading = False
-        self._watch()
-
-    def resume_reading(self) -> None:
-        self._reading = True
-        self._watch()
-
     # --- the socket
 
     def _watch(self) -> None:
-        """Be told of what we wait for, and of nothing else."""
+        """Registers for exactly the events that this stream waits for."""
         if self._lost:
             return
-        events = (_READ if self._reading and not self._closing else 0) | (_WRITE if self._unsent else 0)
+        events = (0 if self._closing else _READ) | (_WRITE if self._unsent else 0)
         former, self._watched = self._watched, events
-        sockets, descriptor = self._sockets, self._socket.fileno()
+        sockets, descriptor = self._loop.sockets, self._socket.fileno()
         if events == former:
             return
         if not former:
@@ -204,16 +223,16 @@ class Stream(asyncio.Transport):
 
     def _ready(self, events: int) -> None:
         if events != _READ:
-            # A connection that has broken is ready for everything: reading or writing tells what it is.
+            # After an error or hang-up, the next read or write reports the cause.
             if events & ~_READ and self._watched & _WRITE:
-                self._write_on()
+                self._write_unsent()
             if not events & ~_WRITE:
                 return
         if not self._watched & _READ:
             return
         try:
             count = self._socket.recv_into(self._protocol.get_buffer(-1))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError:
             return
         except OSError as error:
             self._lose(error)
@@ -224,10 +243,10 @@ class Stream(asyncio.Transport):
             self._protocol.eof_received()
             self.close()
 
-    def _write_on(self) -> None:
+    def _write_unsent(self) -> None:
         try:
             sent = self._socket.send(self._unsent)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError:
             return
         except OSError as error:
             self._cannot_write(error)
@@ -243,22 +262,22 @@ class Stream(asyncio.Transport):
             self._protocol.resume_writing()
 
     def _cannot_write(self, error: OSError) -> None:
-        """What the other end had said before it went may be here still, so that is read to its end."""
+        """Stops writing but reads on to EOF: the peer's last messages may still be in the socket."""
         if self._closing:
             self._lose(error)
             return
-        self._deaf = True
+        self._write_failed = True
         self._unsent.clear()
         self._watch()
 
     def _lose(self, error: Exception | None) -> None:
-        """The end. The protocol hears of it in a callback of its own: it may be in the middle of something now."""
+        """Closes the socket. `connection_lost` runs in a callback of its own, since the protocol may be our caller."""
         if self._lost:
             return
         self._lost = self._closing = True
         self._unsent.clear()
         if self._watched:
             self._watched = 0
-            self._sockets.forget(self._socket.fileno())
+            self._loop.sockets.forget(self._socket.fileno())
         self._socket.close()
         self._loop.call_soon(self._protocol.connection_lost, error)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Encrypted connections: which ones are, and the layer between such a connection and its socket.
+"""TLS for the daemon's connections: when it is used, and the layer between a connection and its socket.
 
-Whoever comes says so with his first byte. Whoever is dialed is spoken to in the clear on this machine alone.
+An accepted connection shows by its first byte whether it uses TLS. A dialed one is plaintext only within this machine.
 """
 
 from __future__ import annotations
@@ -14,19 +14,22 @@ from dthreading.wire.auth import UNIX, Binding
 from dthreading.wire.identity import Certificates
 from replicas.daemon.sockets.connections import READ_BYTES, Connection, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials, Unencrypted
+from replicas.daemon.sockets.streams import connect
 
 if TYPE_CHECKING:
     from dthreading.wire.identity import Identity
     from dthreading.wire.tls_channel import Channel
+    from replicas.daemon.loop import Loop
+    from replicas.daemon.settings.address import Address
 
-__all__ = ["Dialing", "Incoming", "SecureStream", "binding"]
+__all__ = ["Incoming", "binding", "dial"]
 
 TLS_BEGINS = 0x16
-"""The first byte of an encrypted connection. A frame of ours begins with the highest byte of its length: 0 or 1."""
+"""The first byte of a TLS connection. Our frames begin with the highest byte of their length: 0 or 1."""
 
 
 def binding(transport: asyncio.BaseTransport | None, end: str) -> Binding:
-    """How a connection is bound. `end`: the acceptor's, "sockname" or "peername"."""
+    """The connection's channel binding. `end` names the accepting side: "sockname" or "peername"."""
     assert transport is not None
     bound = transport.get_extra_info("binding")
     if bound is not None:
@@ -35,13 +38,42 @@ def binding(transport: asyncio.BaseTransport | None, end: str) -> Binding:
     return Binding.to_address(address) if isinstance(address, tuple) else UNIX
 
 
-class _Undecided(asyncio.BufferedProtocol):
-    """Stands in a connection's place until it is known how to speak."""
+async def dial(
+    loop: Loop, address: Address, connection: Connection, identity: Identity | None, *, relayed: bool
+) -> None:
+    """Connects `connection`, with TLS if the peer is on another machine, behind a relay, or shown a certificate.
 
-    __slots__ = ("_connection", "_transport")
+    Raises:
+        OSError: it cannot be connected.
 
-    def __init__(self, connection: Connection) -> None:
+    """
+
+    def new_channel() -> Channel:
+        from dthreading.wire import tls_channel  # noqa: PLC0415 - `ssl` is slow to import, and loopback needs none
+
+        return tls_channel.dial(identity, address.host)
+
+    # Made before connecting, since the certificate's files may be missing.
+    channel = new_channel() if relayed or isinstance(identity, Certificates) else None
+    # The protocol is replaced below, before anything can be read.
+    stream = await connect(loop, address.path or (address.host, address.port), asyncio.BufferedProtocol())
+    if channel is None and binding(stream, "peername").local:
+        stream.set_protocol(connection)
+        connection.connection_made(stream)
+    else:
+        layer = SecureStream(connection, stream, channel or new_channel(), None)
+        stream.set_protocol(layer)
+        layer.begin()
+
+
+class Incoming(asyncio.BufferedProtocol):
+    """The protocol of an accepted connection until its first byte shows whether it uses TLS."""
+
+    __slots__ = ("_connection", "_credentials", "_transport")
+
+    def __init__(self, connection: Connection, credentials: Credentials) -> None:
         self._connection = connection
+        self._credentials = credentials
         self._transport: asyncio.Transport | None = None
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -53,16 +85,6 @@ class _Undecided(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._connection.connection_lost(exc)
-
-
-class Incoming(_Undecided):
-    """An accepted connection before its first byte."""
-
-    __slots__ = ("_credentials",)
-
-    def __init__(self, connection: Connection, credentials: Credentials) -> None:
-        super().__init__(connection)
-        self._credentials = credentials
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -77,60 +99,21 @@ class Incoming(_Undecided):
                 layer = SecureStream(connection, transport, self._credentials.accept(), self._credentials)
             except Unencrypted as error:
                 connection.broken(f"it wants to encrypt: {error}")
-                connection.cut()
+                connection.abort()
                 return
             connection.move_to(layer)
         transport.set_protocol(layer)
         layer.buffer_updated(nbytes)
 
 
-class Dialing(_Undecided):
-    """A connection that we dial, until it is there.
-
-    Args:
-        connection: that is to be.
-        identity: what is proved there.
-        host: that is dialed.
-        relayed: it is encrypted on this machine, too.
-
-    """
-
-    __slots__ = ("_channel", "_host", "_identity")
-
-    def __init__(self, connection: Connection, identity: Identity | None, host: str, *, relayed: bool) -> None:
-        super().__init__(connection)
-        self._identity = identity
-        self._host = host
-        # Made before anything is connected, since its files may be missing.
-        self._channel = self._dial() if relayed or isinstance(identity, Certificates) else None
-
-    def _dial(self) -> Channel:
-        from dthreading.wire import tls_channel  # noqa: PLC0415 - `ssl` takes long, and a lone machine needs none
-
-        return tls_channel.dial(self._identity, self._host)
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast("asyncio.Transport", transport)
-        if binding(transport, "peername").local and self._channel is None:
-            transport.set_protocol(self._connection)
-            self._connection.connection_made(transport)
-        else:
-            layer = SecureStream(self._connection, transport, self._channel or self._dial(), None)
-            transport.set_protocol(layer)
-            layer.begin()
-
-    def buffer_updated(self, nbytes: int) -> None:
-        raise AssertionError(nbytes)
-
-
 class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
-    """Encrypts: to the stream below it a protocol, to the connection above it a transport.
+    """Encrypts. It is the protocol of the stream below it, and the transport of the connection above it.
 
     Args:
-        connection: hears of the connection when it is secured, if it was dialed.
-        stream: the socket.
-        channel: of our end.
-        credentials: for one that we accepted.
+        connection: if it was dialed, its `connection_made` is called when the TLS handshake is done.
+        stream: the socket's transport.
+        channel: our end's TLS state.
+        credentials: for an accepted connection; None for a dialed one.
 
     """
 
@@ -147,7 +130,7 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
         self._binding: Binding | None = None
 
     def begin(self) -> None:
-        """The side that dialed says the first word."""
+        """Sends the ClientHello."""
         self._channel.decrypt(b"")
         self._stream.write(self._channel.leaving())
 
@@ -165,9 +148,9 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
             else:
                 plain = channel.decrypt_in_place(shared_buffer, nbytes)
         except ProtocolError as error:
-            self._stream.write(channel.leaving())  # which says why
+            self._stream.write(channel.leaving())  # the alert
             connection.broken(str(error))
-            connection.cut()
+            connection.abort()
             return
         if type(plain) is int and plain:
             connection.buffer_updated(plain)
@@ -182,7 +165,7 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
             connection.eof_received()
 
     def _pass_on(self, plain: bytes) -> None:
-        """Of several records."""
+        """Delivers plaintext that was not decrypted in place, one buffer at a time."""
         for start in range(0, len(plain), READ_BYTES):
             part = plain[start : start + READ_BYTES]
             shared_buffer[: len(part)] = part
@@ -218,9 +201,6 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
     def abort(self) -> None:
         self._stream.abort()
 
-    def is_closing(self) -> bool:
-        return self._stream.is_closing()
-
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "binding":
             return self._binding
@@ -233,9 +213,3 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
 
     def get_write_buffer_size(self) -> int:
         return self._stream.get_write_buffer_size()
-
-    def pause_reading(self) -> None:
-        self._stream.pause_reading()
-
-    def resume_reading(self) -> None:
-        self._stream.resume_reading()

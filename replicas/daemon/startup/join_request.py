@@ -23,9 +23,9 @@ from dthreading.wire.worries import UNKNOWN_ID
 from replicas.daemon.exits import ExitCode
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.sockets.admin_connection import AdminConnection
+from replicas.daemon.sockets.admin_client import AdminConnection
 from replicas.daemon.sockets.connections import Outgoing
-from replicas.daemon.sockets.tls_streams import Dialing
+from replicas.daemon.sockets.tls_streams import dial
 from replicas.replica.admission import Admission
 
 if TYPE_CHECKING:
@@ -184,10 +184,9 @@ class JoinRequest:
         identity = identities[self._tries % len(identities)]
         self._tries += 1
         connection = AdminConnection(self._outgoing, identity, str(server))
-        outset = Dialing(connection, identity, server.host, relayed=server in self._relayed)
         async with asyncio.timeout(ANSWER_S):
             try:
-                await self._loop.connect(server.path or (server.host, server.port), outset)
+                await dial(self._loop, server, connection, identity, relayed=server in self._relayed)
                 self._check_group(await connection.welcome(), server)
                 self._check_status(await connection.ask("status"), server)
                 answer = await connection.ask("members.join", *self._question)

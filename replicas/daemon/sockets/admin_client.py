@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets a replica query other replicas, and itself, as an operator would."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import socket
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
+from dthreading.wire import limits
+from dthreading.wire.auth import Connector, Relayed, refusal
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
+from replicas.daemon.settings.address import Address
+from replicas.daemon.sockets.clients import QUESTIONS_MAX, Clients
+from replicas.daemon.sockets.connections import Connection, Outgoing
+from replicas.daemon.sockets.streams import Stream
+from replicas.daemon.sockets.tls_streams import binding, dial
+
+if TYPE_CHECKING:
+    from dthreading.wire.identity import Identity
+    from replicas.daemon.loop import Loop
+
+__all__ = ["AdminConnection", "MemberClient"]
+
+ANSWER_S: Final = 3.0
+"""How long a member may take to answer. It may itself wait a second for a program."""
+
+
+class AdminConnection(Connection):
+    """One connection, with concurrent queries. Once it has closed, all callers get `error`."""
+
+    __slots__ = ("_answers", "_connector", "_handshake_over", "_in_flight", "_numbers", "_server", "_welcome", "error")
+
+    def __init__(self, outgoing: Outgoing, identity: Identity | None, server: str) -> None:
+        super().__init__(outgoing, limits.FRAME_BYTES_MAX)
+        self._server = server
+        self._connector = Connector(Role.ADMIN, identity, os.urandom(16))
+        self._welcome: Welcome | None = None
+        self._handshake_over = asyncio.Event()
+        """Set on success and on failure."""
+        self._in_flight = asyncio.Semaphore(QUESTIONS_MAX)
+        self._numbers = itertools.count(1)
+        self._answers: dict[int, asyncio.Future[Any]] = {}
+        self.error: DThreadingError | None = None
+        self.on_frame = self._received
+
+    async def welcome(self) -> Welcome:
+        """Waits for the last message of the handshake."""
+        await self._handshake_over.wait()
+        if self._welcome is None:
+            assert self.error is not None
+            raise self.error
+        return self._welcome
+
+    async def ask(self, question: str, *arguments: Any) -> Any:
+        await self.welcome()
+        async with self._in_flight:
+            if self.error is not None:
+                raise self.error
+            number = next(self._numbers)
+            answer = self._answers[number] = asyncio.get_running_loop().create_future()
+            self.send(encode(Query(number, question, arguments)))
+            return await answer
+
+    def opened(self) -> None:
+        self.send(encode(self._connector.hello(binding(self._transport, "peername"))))
+
+    def lost(self) -> None:
+        self._fail(ProtocolError(f"{self._server} ended the connection: is it a dthreading replica?"))
+
+    def broken(self, why: str) -> None:
+        self._fail(ProtocolError(f"{self._server} is no replica of ours: {why}"))
+
+    def _fail(self, error: DThreadingError) -> None:
+        self.error = self.error or error
+        self.hang_up()
+        self._handshake_over.set()
+        while self._answers:
+            if not (answer := self._answers.popitem()[1]).done():
+                answer.set_exception(self.error)
+
+    def _received(self, body: bytes) -> None:
+        match decode(body):
+            case Challenge() | BoundChallenge() as challenge if not self._connector.satisfied:
+                try:
+                    self.send(encode(self._connector.challenged(challenge)))
+                except NotAuthenticated as error:
+                    self.send(encode(self._connector.parting(error)))
+                    self._fail(error)
+            case Rejected() as rejected:
+                self._fail(refusal(rejected, self._server))
+            case Welcome() as welcome if self._connector.satisfied:  # an impostor might skip the challenge
+                self._welcome = welcome
+                self._handshake_over.set()
+            case Answer(number=number, value=value) if number in self._answers:
+                if not (answer := self._answers.pop(number)).done():
+                    answer.set_result(value)
+            case message:
+                raise ProtocolError(f"it said {type(message).__name__} out of turn")
+
+
+class MemberClient:
+    """Keeps one connection to each member until `close`. This replica is reached by a socket pair, since its advertised
+    address may not be reachable from here.
+    """
+
+    def __init__(self, own: str, clients: Clients, loop: Loop) -> None:
+        self._own = own
+        self._clients = clients
+        self._loop = loop
+        self._connections: dict[str, AdminConnection] = {}
+        self._dials = itertools.count()
+        self._relayed: set[str] = set()
+        """Members behind a relay, which are dialed with TLS from now on."""
+
+    async def ask(self, server: str, question: str, *arguments: Any) -> Any:
+        """The member's answer; None if it gives none."""
+        connection = self._connections.get(server)
+        if connection is not None and isinstance(connection.error, Relayed):
+            self._relayed.add(server)
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                if connection is None or connection.closed:
+                    identities = self._clients.credentials.identities(Address.parse(server))
+                    identity = None if server == self._own else identities[next(self._dials) % len(identities)]
+                    connection = AdminConnection(self._clients.outgoing, identity, server)
+                    self._connections[server] = connection
+                    await self._dial(server, connection, identity)
+                return await connection.ask(question, *arguments)
+        except (OSError, DThreadingError):
+            assert connection is not None
+            connection.abort()
+            connection.lost()
+            return None
+
+    async def _dial(self, server: str, connection: AdminConnection, identity: Identity | None) -> None:
+        if server == self._own:
+            for end, protocol in zip(socket.socketpair(), (self._clients.accept(), connection), strict=True):
+                end.setblocking(False)
+                Stream(self._loop, end, protocol)
+        else:
+            await dial(self._loop, Address.parse(server), connection, identity, relayed=server in self._relayed)
+
+    def close(self) -> None:
+        while self._connections:
+            self._connections.popitem()[1].abort()
