@@ -8,10 +8,11 @@ import contextlib
 import datetime as dt
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from dthreading.commands.failures import Failed
 from dthreading.commands.printing import complain, print_json, say
 from dthreading.commands.questions import ask_all, in_order, settings_of, tell_silent, warn_of_age, why_not
 from dthreading.connection import admin_client
@@ -47,9 +48,6 @@ def _run(arguments: argparse.Namespace) -> int:
     for answer in in_order(answers):
         try:
             slot, size = admin_client.converse(settings, answer["asked"], lambda ask: _fetch(ask, path))
-        except _NotWritten as error:
-            complain(f"dthreading: {path} cannot be written: {error}")
-            return 1
         except (OSError, DThreadingError) as error:
             complain(f"{answer['address']} gave no backup: {why_not(error)}")
             continue
@@ -60,8 +58,7 @@ def _run(arguments: argparse.Namespace) -> int:
             say(f"{path} has the group {answer['cluster']} as of slot {slot}: {size} bytes")
         return 0
     tell_silent(answers)
-    complain("dthreading: no replica gave a backup")
-    return 1
+    raise Failed("no replica gave a backup")
 
 
 def _file(typed: str) -> Path:
@@ -70,10 +67,6 @@ def _file(typed: str) -> Path:
         return Path(typed)
     now = dt.datetime.now(dt.UTC)
     return Path(typed, f"dthreading-{now:%Y%m%dT%H%M%S}.{now.microsecond // 1000:03}Z.backup")
-
-
-class _NotWritten(Exception):
-    """The backup file cannot be written; the replica is not at fault."""
 
 
 def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
@@ -89,22 +82,22 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
     checking = BackupChecker()
     aside = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:
-        with _writing():
+        with _writing(path):
             file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
             give(file, aside.absolute().parent)
             while part:
-                with _writing():
+                with _writing(path):
                     _write(file, part)
                 checking.saw(part)
                 part = ask("backup.next")
             if not checking.is_whole:
                 raise GroupUnreachable("what came is not what it has sent: try again")
-            with _writing():
+            with _writing(path):
                 os.fsync(file)
         finally:
             os.close(file)
-        with _writing():
+        with _writing(path):
             aside.replace(path)
     finally:
         aside.unlink(missing_ok=True)
@@ -116,9 +109,10 @@ def _write(file: int, part: bytes) -> None:
         part = part[os.write(file, part) :]
 
 
-class _writing(contextlib.AbstractContextManager[None]):  # noqa: N801 - used as a function
-    """Turns an OSError into `_NotWritten`, so that it is not taken for the connection's."""
-
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if isinstance(error, OSError):
-            raise _NotWritten(error.strerror or str(error)) from None
+@contextlib.contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    """Turns an OSError into `Failed`, so that it is not taken for an error of the connection."""
+    try:
+        yield
+    except OSError as error:
+        raise Failed(f"{path} cannot be written: {error.strerror or error}") from None

@@ -27,6 +27,7 @@ from dthreading.commands import (
     up,
     why,
 )
+from dthreading.commands.failures import Failed
 from dthreading.commands.printing import complain
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.completion import add_completion
@@ -67,8 +68,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         complain("dthreading: interrupted")
         return 130
-    except GroupUnreachable as error:  # an OSError, too: there is no home to look for the embedded group in
-        complain(f"dthreading: {error}")
+    except (Failed, GroupUnreachable) as error:  # the latter: there is no home to look for the embedded group in
+        if error.args:
+            complain(f"dthreading: {error}")
         return 1
     except OSError as error:  # errors of replicas are part of the answer, so this is an output error
         sys.stdout = None

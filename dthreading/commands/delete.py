@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
+from dthreading.commands.failures import Refused
+from dthreading.commands.lookup import add_name, described, find_one, have_done, place_of, signature
 from dthreading.commands.printing import print_json, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.project_root import project_of
@@ -32,21 +33,18 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     own = project_of(str(Path.cwd() / "here.py")) if settings.embedded else settings.namespace
-    found = find_one(settings, arguments, own=own)
-    if isinstance(found, int):
-        return found
-    answer, known = found
+    answer, known = find_one(settings, arguments, own=own)
     if not arguments.force and (use := _use(known)):
-        return refuse(f"{described(known)} is in use ({use}); --force deletes it all the same")
-    place = known.get("project", known["namespace"])
+        raise Refused(f"{described(known)} is in use ({use}); --force deletes it all the same")
+    place = place_of(known)
     is_foreign = own and place.partition(": ")[0] != own.partition(": ")[0]  # without a namespace nothing is foreign
     if is_foreign and arguments.namespace is None and not _agrees(known):
         where = shlex.quote(place)
-        return refuse(f"{described(known)} belongs elsewhere, and is left alone; --namespace {where} deletes it")
-    whole_name, gone = (known["namespace"], known["name"]), f"{described(known)} has gone by itself"
+        raise Refused(f"{described(known)} belongs elsewhere, and is left alone; --namespace {where} deletes it")
+    whole_name = known["namespace"], known["name"]
     by = (signature(),) if arguments.force and "forced" in answer else ()  # replicas of 0.1.0 take none
-    if code := have_done(settings, answer["asked"], "deleted", "delete", *whole_name, *by, undone=gone):
-        return code
+    if not have_done(settings, answer["asked"], "deleted", "delete", *whole_name, *by):
+        raise Refused(f"{described(known)} has gone by itself")
     if arguments.json:
         print_json({"deleted": known})
     else:

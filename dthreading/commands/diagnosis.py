@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.group_ids import descends
@@ -19,7 +20,7 @@ from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["ids_of", "is_stray", "worries"]
+__all__ = ["crowded", "ids_of", "is_stray", "worries"]
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -62,6 +63,19 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
         else "on an empty directory with --join"
     )
     yield from (_of_stray(answer, group, unnamed, how) for answer in answers if is_stray(answer))
+
+
+def crowded(answers: list[dict[str, Any]]) -> str:
+    """A warning if a majority of the members is in one zone; else ""."""
+    members = [answer for answer in answers if answer.get("member") and "database" not in answer]
+    zones = Counter(zone for member in members if (zone := member.get("zone")))
+    zone, count = max(zones.items(), key=lambda each: each[1], default=("", 0))
+    if len(members) < 2 or 2 * count <= len(members):
+        return ""
+    return (
+        f"{count} of the {len(members)} members are in the zone {zone!r}: when that is gone, nothing is decided."
+        " `dthreading members replace` moves one of them"
+    )
 
 
 def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:

@@ -7,7 +7,8 @@ import argparse
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.printing import complain, nearest, print_json, print_table, say
+from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.printing import nearest, print_json, print_table, say
 
 __all__ = ["add_parser"]
 
@@ -27,15 +28,13 @@ def add_parser(commands: Any) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     folder = _folder()
     if folder is None:
-        complain("dthreading: this installation came without its manual")
-        return 1
+        raise Failed("this installation came without its manual")
     pages = {path.stem: path for path in (folder / "README.md", *sorted((folder / "docs").glob("*.md")))}
     if arguments.page:
         path = pages.get(arguments.page.removesuffix(".md"))
         if path is None:
             hint = nearest(arguments.page, pages)
-            complain(f"dthreading: there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
-            return 2
+            raise Refused(f"there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
         say(path.read_text(encoding="utf-8").rstrip())
     elif arguments.json:
         print_json({name: str(path) for name, path in pages.items()})

@@ -13,10 +13,11 @@ import sys
 import time
 from typing import Any
 
-from dthreading.commands.printing import complain, say
+from dthreading.commands.failures import Refused
+from dthreading.commands.printing import say
 from dthreading.commands.questions import settings_of
 from dthreading.connection.client_credentials import read_key
-from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.errors import NotAuthenticated
 from dthreading.wire.certificates import NEEDED, make_certificate
 from dthreading.wire.grants import GRANT_BYTES_MAX, Grant, key_of
 from dthreading.wire.platforms import IS_POSIX
@@ -46,17 +47,14 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Print the line; 2 when there can be none."""
     try:
         line = _line(arguments)
-        _keep_to_ourselves()
-        say(line)
-    except (NotAuthenticated, ProtocolError) as error:
-        complain(f"dthreading: {error}")
-        return 2
+    except NotAuthenticated as error:
+        raise Refused(str(error)) from None
     except ImportError:
-        complain(f"dthreading: {NEEDED}")
-        return 2
+        raise Refused(NEEDED) from None
+    _keep_to_ourselves()
+    say(line)
     return 0
 
 
@@ -71,9 +69,9 @@ def _keep_to_ourselves() -> None:
 def _line(arguments: argparse.Namespace) -> str:
     key = read_key(settings_of(arguments).secret)
     if key.grant:
-        raise NotAuthenticated("the secret file holds a grant itself: only the group's secret makes others")
+        raise Refused("the secret file holds a grant itself: only the group's secret makes others")
     if arguments.role == OPERATOR and arguments.namespace:
-        raise ProtocolError("an operator sees the whole group: --namespace is for clients")
+        raise Refused("an operator sees the whole group: --namespace is for clients")
     certificate, _ = make_certificate(key.secret, key.group)
     grant = Grant(
         group=key.group,
@@ -85,7 +83,7 @@ def _line(arguments: argparse.Namespace) -> str:
     )
     text = str(Grant.parse(str(grant)))
     if grant.has_ended(time.time()):
-        raise ProtocolError(f"--until {arguments.until} has passed already (it is UTC)")
+        raise Refused(f"--until {arguments.until} has passed already (it is UTC)")
     if len(text) > GRANT_BYTES_MAX:
-        raise ProtocolError(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
+        raise Refused(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
     return f"{text} {key_of(text, key.secret).hex()}"

@@ -29,18 +29,12 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
-    found = look(settings, arguments.name)
-    if found is None:
-        return 1
-    answer, objects = found
+    answer, objects = look(settings, arguments.name)
     if arguments.json:
         print_json({"asked": answer["asked"], "replica": answer.get("replica"), "objects": objects})
     elif arguments.name and not objects:
-        say(
-            harmless(
-                f"no objects whose name contains {arguments.name!r}{meant(settings, answer['asked'], arguments.name)}"
-            )
-        )
+        hint = meant(settings, answer["asked"], arguments.name)
+        say(harmless(f"no objects whose name contains {arguments.name!r}{hint}"))
     else:
         _print_objects(objects, _PROJECT_COLUMNS if settings.embedded else OBJECT_COLUMNS)
     if len(objects) == OBJECTS_LISTED_MAX:

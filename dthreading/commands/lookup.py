@@ -8,14 +8,15 @@ import os
 import socket
 from typing import Any
 
-from dthreading.commands.printing import complain, harmless, nearest
+from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.printing import harmless, nearest
 from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
 from dthreading.config import Settings
 from dthreading.projects import shown
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.module_names import readable
 
-__all__ = ["add_name", "described", "find_one", "have_done", "look", "meant", "refuse", "signature"]
+__all__ = ["add_name", "add_projects", "described", "find_one", "have_done", "look", "meant", "place_of", "signature"]
 
 
 def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
@@ -27,21 +28,18 @@ def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> Non
 
 def find_one(
     settings: Settings, arguments: argparse.Namespace, *, own: str | None = None
-) -> tuple[dict[str, Any], dict[str, Any]] | int:
-    """The status of the replica that was asked, and its entry for the object; or an exit code, after printing why.
-    `own`: the namespace or project that is meant where several have that name.
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The status of the replica that was asked, and its entry for the object. `own`: the namespace or project to
+    prefer where several have that name.
     """
-    found = look(settings, arguments.name)
-    if found is None:
-        return 1
-    answer, listed = found
+    answer, listed = look(settings, arguments.name)
     name, namespace = arguments.name, arguments.namespace
     named = [known for known in listed if known["name"] == name]
     objects = [known for known in named if namespace is None or namespace in {known["namespace"], known.get("project")}]
-    objects = [known for known in objects if _place(known) == own] or objects
+    objects = [known for known in objects if place_of(known) == own] or objects
     if len(objects) == 1:
         return answer, objects[0]
-    places = "; ".join(_place(known) or "''" for known in objects or named)
+    places = "; ".join(place_of(known) or "''" for known in objects or named)
     if objects:
         why = (
             f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant: {places}"
@@ -53,7 +51,7 @@ def find_one(
     else:
         hint = meant(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
         why = f"there is no object of the name {name!r}{hint}"
-    return refuse(why)
+    raise Refused(why)
 
 
 def meant(settings: Settings, server: str, name: str) -> str:
@@ -65,43 +63,28 @@ def meant(settings: Settings, server: str, name: str) -> str:
     return nearest(name, (known["name"] for listed in answers if not isinstance(listed, str) for known in listed))
 
 
-def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
-    """The status of the most up-to-date replica, and the objects whose name contains `part`. None, after printing why:
-    no replica answers.
-    """
-    found = best_answer(settings, "locks", part)
-    if found is not None and settings.embedded:
-        for known in found[1]:
+def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """The status of the most up-to-date replica, and the objects whose name contains `part`."""
+    answer, objects = best_answer(settings, "locks", part)
+    add_projects(settings, objects)
+    return answer, objects
+
+
+def add_projects(settings: Settings, objects: list[dict[str, Any]]) -> None:
+    """In the embedded group a namespace is a project or one of its files: adds its short form to each object."""
+    if settings.embedded:
+        for known in objects:
             known["project"] = shown(known["namespace"])
-    return found
 
 
-def refuse(why: str) -> int:
-    """Prints why nothing is done, and returns the exit code."""
-    complain(f"dthreading: {harmless(why)}")
-    return 2
-
-
-def have_done(settings: Settings, server: str, done: str, order: str, *about: object, undone: str) -> int:
-    """Sends an order to one replica. Returns the exit code, after printing why if it is not 0.
-
-    Args:
-        settings: how it is reached.
-        server: the replica.
-        done: in a word, what is to become of the object.
-        order: the question that makes it so.
-        about: its arguments.
-        undone: the message if the replica answers that there was nothing to do.
-
-    """
+def have_done(settings: Settings, server: str, done: str, order: str, *about: object) -> bool:
+    """Sends an order to one replica. False: there was nothing to do. `done` names the result, for an error."""
     answer = ask_one(settings, server, order, *about)
     if isinstance(answer, Refusal):
-        complain(f"dthreading: {failure(server, answer)}")
-        return 1
+        raise Failed(failure(server, answer))
     if isinstance(answer, str):
-        complain(f"dthreading: {server} did not say whether it is {done}: {answer}")
-        return 1
-    return 0 if answer else refuse(undone)
+        raise Failed(f"{server} did not say whether it is {done}: {answer}")
+    return bool(answer)
 
 
 def signature() -> str:
@@ -117,10 +100,10 @@ def signature() -> str:
 
 def described(known: dict[str, Any]) -> str:
     """The object, for people."""
-    place = _place(known)
+    place = place_of(known)
     return harmless(f"{known['kind']} {known['name']!r}" + (f" of {place}" if place else ""))
 
 
-def _place(known: dict[str, Any]) -> str:
+def place_of(known: dict[str, Any]) -> str:
     """As `dthreading locks` shows it."""
     return str(known.get("project", known["namespace"]))

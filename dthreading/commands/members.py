@@ -13,14 +13,13 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from typing import Any, Final
 
+from dthreading.commands.diagnosis import crowded
+from dthreading.commands.failures import Failed, Refused
 from dthreading.commands.printing import complain, print_json, print_table, say
-from dthreading.commands.questions import Refusal, ask_all, ask_one, failure, is_same, settings_of
-from dthreading.commands.zones import crowded
+from dthreading.commands.questions import Refusal, ask_all, ask_one, configured_servers, failure, is_same, settings_of
 from dthreading.config import Settings
-from dthreading.connection import embedded, resolve
 
 __all__ = ["add_parser", "add_recovery"]
 
@@ -55,20 +54,20 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     )
     verbs = members.add_subparsers(required=True, metavar="list|add|remove|replace|transfer-leader")
     listing = verbs.add_parser("list", parents=[common])
-    listing.set_defaults(run=lambda arguments: _run(arguments, _list))
+    listing.set_defaults(run=_run, verb=_list)
     adding = verbs.add_parser("add", parents=[common])
     adding.add_argument("addresses", nargs="+", metavar="ADDRESS")
-    adding.set_defaults(run=lambda arguments: _run(arguments, _add))
+    adding.set_defaults(run=_run, verb=_add)
     removing = verbs.add_parser("remove", parents=[common])
     removing.add_argument("member", metavar="MEMBER")
-    removing.set_defaults(run=lambda arguments: _run(arguments, _remove))
+    removing.set_defaults(run=_run, verb=_remove)
     replacing = verbs.add_parser("replace", parents=[common])
     replacing.add_argument("member", metavar="MEMBER")
     replacing.add_argument("address", metavar="ADDRESS")
-    replacing.set_defaults(run=lambda arguments: _run(arguments, _replace))
+    replacing.set_defaults(run=_run, verb=_replace)
     transferring = verbs.add_parser("transfer-leader", parents=[common])
     transferring.add_argument("member", nargs="?", default="", metavar="MEMBER")
-    transferring.set_defaults(run=lambda arguments: _run(arguments, _transfer))
+    transferring.set_defaults(run=_run, verb=_transfer)
 
 
 def add_recovery(commands: Any) -> None:
@@ -88,25 +87,11 @@ def _recover(arguments: argparse.Namespace) -> int:
     return subprocess.call([sys.executable, "-m", "replicas.cli", *words])  # noqa: S603 - our own program
 
 
-class _Refused(Exception):
-    """The request is refused; the text is one sentence."""
-
-
-class _Unanswered(Exception):
-    """Nobody has answered for long, or nobody lets us in; what was begun may go on."""
-
-
-def _run(arguments: argparse.Namespace, verb: Callable[[argparse.Namespace, _Group], dict[str, Any]]) -> int:
-    settings = settings_of(arguments)
+def _run(arguments: argparse.Namespace) -> int:
+    settings, verb = settings_of(arguments), arguments.verb
     group = _Group(settings, patient=verb is not _list)
     try:
         answer = verb(arguments, group)
-    except _Refused as refusal:
-        complain(f"dthreading: {refusal}")
-        return 2
-    except _Unanswered as trouble:
-        complain(f"dthreading: {trouble}")
-        return 1
     except KeyboardInterrupt:
         complain("dthreading: interrupted; what was begun goes on, and the same command shows how far it is")
         return 130
@@ -165,7 +150,7 @@ class _Group:
 
     def __init__(self, settings: Settings, *, patient: bool) -> None:
         self._settings = settings
-        self._servers = list(resolve.each(settings.servers or (embedded.server_name(),)))
+        self._servers = list(configured_servers(settings))
         self._patient = patient
         self._said = ""
 
@@ -178,8 +163,8 @@ class _Group:
             once: one answer is enough, whatever it says.
 
         Raises:
-            _Refused: the leader refuses it.
-            _Unanswered: nobody answers.
+            Refused: the leader refuses it.
+            Failed: nobody answers.
 
         """
         patience_s = UNANSWERED_S if self._patient else LOOKING_S
@@ -188,14 +173,14 @@ class _Group:
         while True:
             refusals = []
             for server in list(self._servers):
-                answer: dict[str, Any] | str = self._ask_one(server, f"members.{verb}", *about)
+                answer: dict[str, Any] | str = ask_one(self._settings, server, f"members.{verb}", *about)
                 if isinstance(answer, str):
                     why = f"{server}: {answer}"
                     refusals += [failure(server, answer)] if isinstance(answer, Refusal) else []
                     continue
-                self._learn(answer.get("servers", ()))
+                self._servers += [other for other in answer.get("servers", ()) if other not in self._servers]
                 if answer.get("refused"):
-                    raise _Refused(answer["say"])
+                    raise Refused(answer["say"])
                 if answer.get("elsewhere"):
                     why = f"{server}: {answer['say']}"
                     continue
@@ -205,10 +190,10 @@ class _Group:
                 deadline = time.monotonic() + patience_s
                 break
             if len(refusals) == len(self._servers):
-                raise _Unanswered(refusals[0])
+                raise Failed(refusals[0])
             if time.monotonic() > deadline:
                 why = refusals[0] if refusals else why
-                raise _Unanswered(f"no replica could answer for the group ({why}); `dthreading status` says more")
+                raise Failed(f"no replica could answer for the group ({why}); `dthreading status` says more")
             time.sleep(AGAIN_S)
 
     def member(self, typed: str) -> str:
@@ -228,31 +213,31 @@ class _Group:
         """The address and incarnation of a replica that is to become a member: it is asked itself what it is.
 
         Raises:
-            _Refused: nobody is there, or somebody who cannot be a member.
+            Refused: nobody is there, or somebody who cannot be a member.
 
         """
         if ":" not in address or not (address.startswith("unix:") or address.rpartition(":")[2].isdecimal()):
-            raise _Refused(f"{address!r} is not an address: write host:port, as the newcomer's --listen has it")
+            raise Refused(f"{address!r} is not an address: write host:port, as the newcomer's --listen has it")
         deadline = time.monotonic() + STARTING_S
         nobody = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))
-        while (about := self._ask_one(address, "status")) in nobody and time.monotonic() < deadline:
+        while (about := ask_one(self._settings, address, "status")) in nobody and time.monotonic() < deadline:
             self._say(f"nobody answers at {address} yet ({about})")
             time.sleep(AGAIN_S)
         if isinstance(about, Refusal):
-            raise _Refused(failure(address, about))
+            raise Refused(failure(address, about))
         if isinstance(about, str):
-            raise _Refused(
+            raise Refused(
                 f"no newcomer answers at {address} ({about}): start it first, with dthreading-server --listen {address}"
                 " --join and the address of a member, and the secret file of the group"
             )
         if about["role"] == "forming":
-            raise _Refused(
+            raise Refused(
                 f"the replica at {address} waits to form a group of its own (--cluster): clear its data directory and"
                 " start it with --join and the address of a member"
             )
         cluster = self._cluster()
         if about["cluster"] and cluster and about["cluster"] != cluster:
-            raise _Refused(
+            raise Refused(
                 f"the replica at {address} belongs to another group, {about['cluster']}, and this one is {cluster}:"
                 " start a newcomer on an empty data directory, with --join and the address of a member"
             )
@@ -261,16 +246,10 @@ class _Group:
     def _cluster(self) -> str:
         """The id of the group, from whoever answers first."""
         for server in self._servers:
-            answer = self._ask_one(server, "status")
+            answer = ask_one(self._settings, server, "status")
             if not isinstance(answer, str) and answer["cluster"]:
                 return str(answer["cluster"])
         return ""
-
-    def _ask_one(self, server: str, question: str, *about: object) -> Any:
-        return ask_one(self._settings, server, question, *about)
-
-    def _learn(self, servers: list[str]) -> None:
-        self._servers += [server for server in servers if server not in self._servers]
 
     def _say(self, sentence: str) -> None:
         if self._patient and sentence != self._said:

@@ -10,7 +10,8 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.printing import complain, nearest, print_json, print_table, say
+from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.printing import nearest, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
@@ -55,8 +56,6 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _list(arguments: argparse.Namespace) -> int:
     answer = _ask(arguments, "list")
-    if answer is None:
-        return 1
     classes = sorted(answer["classes"], key=lambda known: (known["name"], known["namespace"]))
     if arguments.json:
         print_json({"classes": classes})
@@ -72,8 +71,7 @@ def _list(arguments: argparse.Namespace) -> int:
 def _add(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if settings.embedded:
-        complain("dthreading: the embedded group takes each class from the program that uses it: just run that")
-        return 2
+        raise Refused("the embedded group takes each class from the program that uses it: just run that")
     known = _known(arguments.place)
     packed = known.packed
     knowing = [answer["replica"] for answer in ask_all(settings) if answer.get("machine_version", 0) > 1]
@@ -84,8 +82,6 @@ def _add(arguments: argparse.Namespace) -> int:
 
 def _remove(arguments: argparse.Namespace) -> int:
     listed = _ask(arguments, "list")
-    if listed is None:
-        return 1
     wanted = arguments.namespace
     if wanted is None and not settings_of(arguments).embedded:
         wanted = settings_of(arguments).namespace
@@ -98,17 +94,11 @@ def _remove(arguments: argparse.Namespace) -> int:
         hint = nearest(arguments.name, {known["name"] for known in listed["classes"]} - {arguments.name})
         absent = f"not there{hint or '; `list` shows all'}"
         there = f"in {len(found)} namespaces: say which, with --namespace" if found else absent
-        complain(f"dthreading: the class {arguments.name} is {there}")
-        return 2
+        raise Refused(f"the class {arguments.name} is {there}")
     return _tell(arguments, _ask(arguments, "remove", found[0], arguments.name))
 
 
-def _tell(arguments: argparse.Namespace, answer: dict[str, Any] | None) -> int:
-    if answer is None:
-        return 1
-    if answer.get("refused"):
-        complain(f"dthreading: {answer['say']}")
-        return 2
+def _tell(arguments: argparse.Namespace, answer: dict[str, Any]) -> int:
     if arguments.json:
         print_json({"done": True, "say": answer["say"]})
     else:
@@ -116,21 +106,21 @@ def _tell(arguments: argparse.Namespace, answer: dict[str, Any] | None) -> int:
     return 0
 
 
-def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any] | None:
-    """Asks until it is done or refused; None when nobody could say."""
+def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any]:
+    """Repeats the request until the group has done it."""
     deadline = time.monotonic() + PATIENCE_S
     settings = settings_of(arguments)
     while True:
         try:
             answer: dict[str, Any] = admin_client.ask_any(settings, f"objects.{verb}", about)
         except (OSError, DThreadingError) as error:
-            complain(f"dthreading: {error}")
-            return None
-        if answer.get("done") or answer.get("refused"):
+            raise Failed(str(error)) from None
+        if answer.get("refused"):
+            raise ValueError(answer["say"])  # not escaped: it may have several lines
+        if answer.get("done"):
             return answer
         if time.monotonic() > deadline:
-            complain(f"dthreading: the group has not done it yet ({answer['say']}); `dthreading status` says more")
-            return None
+            raise Failed(f"the group has not done it yet ({answer['say']}); `dthreading status` says more")
         time.sleep(AGAIN_S)
 
 

@@ -8,7 +8,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.commands.lookup import refuse
+from dthreading.commands.failures import Failed, Refused
 from dthreading.commands.printing import complain, harmless, say
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
 
@@ -33,8 +33,6 @@ def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     page = _find(settings_of(arguments), arguments.namespace)
-    if isinstance(page, int):
-        return page
     if page["fingerprint"]:
         complain(
             "The browser will warn of the certificate, which the replica has made itself. Go on if its SHA-256"
@@ -49,20 +47,17 @@ def _run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any] | int:
-    """The address and key from the first replica that serves a page; or an exit code, after printing why."""
-    replicas = showing(settings)
-    if isinstance(replicas, str):
-        complain(f"dthreading: {replicas}")
-        return 1
-    for replica in sorted(replicas, key=lambda replica: not replica["serves_page"]):
-        answer = ask_one(settings, replica["asked"], "page", *namespaces)
+def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any]:
+    """The address and key from the first replica that serves a page."""
+    for replica in sorted(showing(settings), key=lambda replica: not replica["serves_page"]):
+        answer: dict[str, Any] | str | None = ask_one(settings, replica["asked"], "page", *namespaces)
         if isinstance(answer, str):
-            complain(f"dthreading: {failure(replica['asked'], answer)}")
-            return 1
+            raise Failed(failure(replica["asked"], answer))
+        if answer and "refused" in answer:
+            raise Refused(answer["refused"])
         if answer:
-            return refuse(answer["refused"]) if "refused" in answer else answer
-    return refuse("no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none")
+            return answer
+    raise Refused("no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none")
 
 
 def _open(url: str) -> bool:

@@ -11,14 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from dthreading import config
+from dthreading.commands.failures import Failed
 from dthreading.commands.printing import complain
 from dthreading.config import Settings
 from dthreading.connection import admin_client, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 __all__ = [
-    "Refusal", "ask_all", "ask_one", "best_answer", "failure", "in_order", "is_same", "settings_of", "showing",
-    "tell_silent", "warn_of_age", "why_not",
+    "Refusal", "ask_all", "ask_one", "best_answer", "configured_servers", "failure", "in_order", "is_same",
+    "settings_of", "showing", "tell_silent", "warn_of_age", "why_not",
 ]  # fmt: skip
 
 
@@ -40,6 +41,11 @@ def settings_of(arguments: argparse.Namespace) -> Settings:
     return config.current()
 
 
+def configured_servers(settings: Settings) -> tuple[str, ...]:
+    """The replicas that the settings name, one by one; or the embedded group's."""
+    return tuple(resolve.each(settings.servers or (embedded.server_name(),)))
+
+
 def ask_all(settings: Settings) -> list[dict[str, Any]]:
     """The status of the members, as the group knows them, then that of every configured server that is none: `member`
     says which. Where there is no answer, `error` says why, and `refused` whether that is a `Refusal`.
@@ -47,7 +53,7 @@ def ask_all(settings: Settings) -> list[dict[str, Any]]:
     Configured servers may belong to several groups. The members are then those of one that has a leader, of which most
     answer, and that is the largest.
     """
-    answers = _ask_each(settings, tuple(resolve.each(settings.servers or (embedded.server_name(),))))
+    answers = _ask_each(settings, configured_servers(settings))
     groups: dict[str, list[dict[str, Any]]] = {}
     for answer in answers:
         if answer.get("cluster"):
@@ -134,12 +140,8 @@ def failure(server: str, why: str) -> str:
     return f"no access to {server}: {why}" if isinstance(why, Refusal) else f"{server} did not answer: {why}"
 
 
-def best_answer(
-    settings: Settings, question: str, *about: object
-) -> tuple[dict[str, Any], list[dict[str, Any]]] | None:
-    """The status of the most up-to-date replica, and its answer to a question that lists things. None, after printing
-    why: no replica answers.
-    """
+def best_answer(settings: Settings, question: str, *about: object) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """The status of the most up-to-date replica, and its answer to a question that lists things."""
     everybody = ask_all(settings)
     for answer in in_order(everybody):
         listed = ask_one(settings, answer["asked"], question, *about)
@@ -149,8 +151,8 @@ def best_answer(
         complain(failure(answer["address"], listed))
     tell_silent(everybody)
     if all("error" in answer and not answer["refused"] for answer in everybody):
-        complain("dthreading: no replica answered")
-    return None
+        raise Failed("no replica answered")
+    raise Failed
 
 
 def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -159,14 +161,16 @@ def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(answers, key=lambda answer: (answer.get("role") == "leader", answer.get("applied", 0)), reverse=True)
 
 
-def showing(settings: Settings) -> list[dict[str, Any]] | str:
-    """The statuses of the replicas that can give an overview, the most up-to-date first; or why there is none."""
+def showing(settings: Settings) -> list[dict[str, Any]]:
+    """The statuses of the replicas that can give an overview, the most up-to-date first; at least one."""
     everybody = ask_all(settings)
     answers = in_order(everybody)
     if not answers:
-        return "; ".join(dict.fromkeys(failure(answer["address"], answer["error"]) for answer in everybody))
+        raise Failed("; ".join(dict.fromkeys(failure(answer["address"], answer["error"]) for answer in everybody)))
     able = [answer for answer in answers if answer.get("shows") and answer["cluster"]]
-    return able or "the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`"
+    if able:
+        return able
+    raise Failed("the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`")
 
 
 def warn_of_age(answer: dict[str, Any]) -> None:

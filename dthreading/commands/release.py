@@ -6,7 +6,8 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dthreading.commands.lookup import add_name, described, find_one, have_done, refuse, signature
+from dthreading.commands.failures import Refused
+from dthreading.commands.lookup import add_name, described, find_one, have_done, signature
 from dthreading.commands.printing import harmless, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings
@@ -36,39 +37,33 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if bool(arguments.name) == (arguments.session is not None):
-        return refuse("name a lock, or a session with --session")
+        raise Refused("name a lock, or a session with --session")
     return _end(settings, arguments) if arguments.session is not None else _release(settings, arguments)
 
 
 def _release(settings: Settings, arguments: argparse.Namespace) -> int:
-    found = find_one(settings, arguments)
-    if isinstance(found, int):
-        return found
-    answer, known = found
+    answer, known = find_one(settings, arguments)
     if known["kind"] not in LOCKS:
-        return refuse(f"{described(known)} is no lock: --session takes from a program all that it has")
+        raise Refused(f"{described(known)} is no lock: --session takes from a program all that it has")
     if not known["holders"]:
-        return refuse(f"{described(known)} is held by nobody")
+        raise Refused(f"{described(known)} is held by nobody")
     holders = " and ".join(map(who, known["holders"]))
     if known.get("kept"):
-        return refuse(f"{described(known)} is kept by {holders}, whose threads take turns with it: --session takes it")
+        raise Refused(f"{described(known)} is kept by {holders}, whose threads take turns with it: --session takes it")
     if not arguments.force:
-        return refuse(f"{described(known)} is held by {holders}; --force takes it away")
+        raise Refused(f"{described(known)} is held by {holders}; --force takes it away")
     order = ("release", known["namespace"], known["name"], known["fence"])
     return _take(settings, arguments, answer["asked"], f"{described(known)} from {holders}", known["holders"], *order)
 
 
 def _end(settings: Settings, arguments: argparse.Namespace) -> int:
-    found = best_answer(settings, "sessions", arguments.session)
-    if found is None:
-        return 1
-    answer, sessions = found
+    answer, sessions = best_answer(settings, "sessions", arguments.session)
     party = next((each for each in sessions if each["session"] == arguments.session), None)
     if party is None:
-        return refuse(f"there is no session {arguments.session}; `dthreading sessions` shows those that there are")
+        raise Refused(f"there is no session {arguments.session}; `dthreading sessions` shows those that there are")
     has = ", ".join(party["holds"]) or "nothing"
     if not arguments.force:
-        return refuse(f"{who(party)} has {has}; --force ends it")
+        raise Refused(f"{who(party)} has {has}; --force ends it")
     order = ("end", arguments.session)
     return _take(settings, arguments, answer["asked"], f"{has} from {who(party)}", [party], *order)
 
@@ -77,9 +72,8 @@ def _take(
     settings: Settings, arguments: argparse.Namespace, server: str, what: str, parties: list[Any], *order: Any
 ) -> int:
     """Sends the order, and prints what was taken."""
-    undone = f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})"
-    if code := have_done(settings, server, "done", *order, signature(), undone=undone):
-        return code
+    if not have_done(settings, server, "done", *order, signature()):
+        raise Refused(f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})")
     if arguments.json:
         print_json({"taken_from": parties[0]} | ({"also_from": parties[1:]} if parties[1:] else {}))
     else:

@@ -7,7 +7,8 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from dthreading.commands.printing import complain, say
+from dthreading.commands.failures import Refused
+from dthreading.commands.printing import say
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.keys import default_secret_path, make_keys
 
@@ -23,15 +24,13 @@ def add_parser(commands: Any) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Print where the secret is, which is made if there is none; 2 when it cannot be used."""
+    """Print where the secret is, which is made if there is none."""
     try:
         path = Path(arguments.file).absolute() if arguments.file else Path(default_secret_path())
         make_keys(path)
     except (NotAuthenticated, RuntimeError) as error:
-        complain(f"dthreading: {error}")
-        return 2
+        raise Refused(str(error)) from None
     except OSError as error:
-        complain(f"dthreading: the secret file cannot be written: {error.filename}: {error.strerror}")
-        return 2
+        raise Refused(f"the secret file cannot be written: {error.filename}: {error.strerror}") from None
     say(str(path))
     return 0

@@ -24,10 +24,7 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    found = best_answer(settings_of(arguments), "sessions")
-    if found is None:
-        return 1
-    answer, sessions = found
+    answer, sessions = best_answer(settings_of(arguments), "sessions")
     if arguments.json:
         print_json({"asked": answer["asked"], "replica": answer.get("replica"), "sessions": sessions})
     elif sessions:

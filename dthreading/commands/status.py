@@ -7,10 +7,9 @@ import argparse
 import time
 from typing import Any, Final
 
-from dthreading.commands.diagnosis import ids_of, is_stray, worries
+from dthreading.commands.diagnosis import crowded, ids_of, is_stray, worries
 from dthreading.commands.printing import complain, harmless, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
-from dthreading.commands.zones import crowded
 from dthreading.connection import resolve
 
 __all__ = ["add_parser"]

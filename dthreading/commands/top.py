@@ -14,10 +14,10 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.commands.lookup import described
-from dthreading.commands.printing import complain, cut, harmless, lasting, print_json, say, table_of, who
+from dthreading.commands.failures import Failed
+from dthreading.commands.lookup import add_projects, described, place_of
+from dthreading.commands.printing import cut, harmless, lasting, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, failure, settings_of, showing
-from dthreading.projects import shown
 from dthreading.wire.deadlocks import in_words
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from dthreading.config import Settings
 
-__all__ = ["add_parser", "lines_of"]
+__all__ = ["add_parser"]
 
 ABOUT: Final = "who holds, who waits and how the group fares, live; q ends it"
 
@@ -51,36 +51,35 @@ def _run(arguments: argparse.Namespace) -> int:
     overviews = _overviews(settings_of(arguments), arguments.name)
     overview = next(overviews)
     if isinstance(overview, str):
-        complain(f"dthreading: {overview}")
-        return 1
+        raise Failed(overview)
     if arguments.json:
         print_json(overview)
     elif sys.stdout is None or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        say("\n".join(text for _, text in lines_of(overview)))
+        say("\n".join(text for _, text in _lines_of(overview)))
     else:
         with contextlib.suppress(KeyboardInterrupt), _screen() as is_ended:
-            _draw(lines_of(overview, EVENTS_SHOWN))
+            _draw(_lines_of(overview, EVENTS_SHOWN))
             while not is_ended():
                 latest = next(overviews)
                 overview = overview if isinstance(latest, str) else latest
                 trouble = [(RED, harmless(f"This is what was last known. {latest}"))] if isinstance(latest, str) else []
-                _draw([*trouble, *lines_of(overview, EVENTS_SHOWN)])
+                _draw([*trouble, *_lines_of(overview, EVENTS_SHOWN)])
     return 0
 
 
 def _overviews(settings: Settings, part: str) -> Iterator[dict[str, Any] | str]:
     """Successive overviews, from one replica for as long as it answers; or why there is none."""
     while True:
-        replicas = showing(settings)
-        if isinstance(replicas, str):
-            yield replicas
+        try:
+            server = showing(settings)[0]["asked"]
+        except Failed as error:
+            yield str(error)
             continue
-        while not isinstance(answer := ask_one(settings, replicas[0]["asked"], "overview", part), str):
+        while not isinstance(answer := ask_one(settings, server, "overview", part), str):
             overview = json.loads(answer)
-            for known in overview["objects"] if settings.embedded else ():
-                known["project"] = shown(known["namespace"])
+            add_projects(settings, overview["objects"])
             yield overview
-        yield failure(replicas[0]["asked"], answer)
+        yield failure(server, answer)
 
 
 @contextlib.contextmanager
@@ -121,7 +120,7 @@ def _write(text: str) -> None:
     sys.stdout.flush()
 
 
-def lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[Line]:
+def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[Line]:
     """All of it, the most urgent first: a small terminal cuts off the end."""
     totals = "".join(f"  {what} {count}" for what, count in overview["totals"].items())
     lines = [(BOLD, f"{_clock(overview['at'])}  group {overview['group']}{totals}")]
@@ -170,7 +169,7 @@ def _row(known: dict[str, Any]) -> tuple[str, ...]:
         "broken" if known["fault"] else ("kept by " if known["is_kept"] else "") + holder.get("label", "-") + more,
         lasting(holder).removeprefix("for ") or "-",
         holder.get("line", "").replace("\\", "/").rpartition("/")[2] or "-",
-        known.get("project", known["namespace"]),
+        place_of(known),
     )
 
 

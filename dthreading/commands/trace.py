@@ -14,7 +14,8 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from dthreading.commands.lookup import described, refuse
+from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.lookup import described
 from dthreading.commands.printing import complain, harmless, print_json, say
 from dthreading.commands.questions import failure, why_not
 from dthreading.connection import admin_client
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from dthreading.config import Settings
 
-__all__ = ["RECORDED_S", "Trace", "record"]
+__all__ = ["RECORDED_S", "record"]
 
 RECORDED_S: Final = 10.0
 
@@ -36,12 +37,12 @@ TAKE_S: Final = 0.25
 _PROCESS: Final = {"pid": 1}
 
 
-def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> int:
-    """Records that object and writes the file, even if the replica is lost midway. Returns the exit code."""
+def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> None:
+    """Records that object and writes the file, even if the replica is lost midway."""
     seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
     if not replica.get("shows"):
-        return refuse(f"{server} has an older dthreading, which records nothing")
-    trace: Trace | None = None
+        raise Refused(f"{server} has an older dthreading, which records nothing")
+    trace: _Trace | None = None
     trouble = ""
 
     def follow(ask: Callable[..., Any]) -> None:
@@ -49,12 +50,12 @@ def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], a
         ends_s = time.monotonic() + seconds
         first = ask("trace", known["namespace"], known["name"])
         if "refused" in first:
-            raise ValueError(harmless(first["refused"]))
+            raise Refused(first["refused"])
         try:
             file = Path(arguments.trace).open("w", encoding="utf-8")  # noqa: SIM115 - the trace closes it
         except OSError as error:
             raise ValueError(f"cannot write {arguments.trace!r}: {error.strerror}") from None
-        trace = Trace(file, described(known), first)
+        trace = _Trace(file, described(known), first)
         # Ctrl-C only brings the end forward: the last changes are still taken, and no event is cut in two.
         interrupts: list[int] = []
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -79,11 +80,10 @@ def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], a
         if trace.gaps:
             complain("More has happened than was taken in time: the trace has marks where something is missing")
     if trouble:
-        complain(f"dthreading: {trouble}")
-    return 1 if trouble else 0
+        raise Failed(trouble)
 
 
-class Trace:
+class _Trace:
     """Writes each span when it has ended, so a day takes no more memory than a second.
 
     Args:

@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from dthreading.commands import trace
-from dthreading.commands.lookup import add_name, described, find_one, refuse
+from dthreading.commands.failures import Refused
+from dthreading.commands.lookup import add_name, described, find_one
 from dthreading.commands.printing import harmless, print_json, say, who
 from dthreading.commands.questions import ask_one, settings_of
 from dthreading.config import Settings
@@ -41,13 +42,11 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if arguments.seconds is not None and (arguments.trace is None or not arguments.seconds >= 0):
-        return refuse("--for takes the seconds for which --trace FILE records")
-    found = find_one(settings, arguments)
-    if isinstance(found, int):
-        return found
-    answer, known = found
+        raise Refused("--for takes the seconds for which --trace FILE records")
+    answer, known = find_one(settings, arguments)
     if arguments.trace is not None:
-        return trace.record(settings, answer, known, arguments)
+        trace.record(settings, answer, known, arguments)
+        return 0
     _locate(settings, answer, known)
     everything = ask_one(settings, answer["asked"], "locks", "")
     chain = list(chain_of(known, [] if isinstance(everything, str) else everything))

@@ -21,7 +21,7 @@ import pytest
 
 from dthreading import config
 from dthreading.commands import status
-from dthreading.commands.zones import crowded
+from dthreading.commands.diagnosis import crowded
 from tests.server.cluster import ROOT, Cluster, Node
 from tests.system.programs import PATIENCE_S, Group, Programs
 
