@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `dthreading` command, one file for each of its words."""
+"""The `dthreading` command, one file for each subcommand."""

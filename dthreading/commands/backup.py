@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading.commands.failures import Failed
-from dthreading.commands.printing import complain, print_json, say
-from dthreading.commands.questions import ask_all, in_order, settings_of, tell_silent, warn_of_age, why_not
+from dthreading.commands.printing import print_error, print_json, say
+from dthreading.commands.questions import NoAnswer, ask_all, failures_in, most_current_first, settings_of, warn_if_stale
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
 from dthreading.wire.backup_format import BackupChecker
@@ -25,15 +25,15 @@ __all__ = ["add_parser"]
 
 ABOUT: Final = "write the state of the whole group into one file, while it serves"
 
-AGAIN_S: Final = 0.02
+POLL_S: Final = 0.02
 """The interval of polling until the replica has written its snapshot."""
 
-PATIENCE_S: Final = 600.0
+TIMEOUT_S: Final = 600.0
 """How long that may take: more than the largest state takes on the slowest disk."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     saving = commands.add_parser("backup", parents=[common], help=ABOUT, description=ABOUT)
     where = "replaced, once the backup is whole; only its owner may read it. A folder gets a new file each time"
     saving.add_argument("file", metavar="FILE", help=where)
@@ -45,19 +45,20 @@ def _run(arguments: argparse.Namespace) -> int:
         raise ValueError("the file's name is empty")
     settings, path = settings_of(arguments), _file(arguments.file)
     answers = ask_all(settings)
-    for answer in in_order(answers):
+    for answer in most_current_first(answers):
         try:
             slot, size = admin_client.converse(settings, answer["asked"], lambda ask: _fetch(ask, path))
         except (OSError, DThreadingError) as error:
-            complain(f"{answer['address']} gave no backup: {why_not(error)}")
+            print_error(f"{answer['address']} gave no backup: {NoAnswer.of(answer['address'], error).reason}")
             continue
-        warn_of_age(answer)
+        warn_if_stale(answer)
         if arguments.json:
             print_json({"file": str(path), "bytes": size, "slot": slot, "group": answer["cluster"]})
         else:
             say(f"{path} has the group {answer['cluster']} as of slot {slot}: {size} bytes")
         return 0
-    tell_silent(answers)
+    for failure in failures_in(answers):
+        print_error(failure)
     raise Failed("no replica gave a backup")
 
 
@@ -74,11 +75,11 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
     slot: int | str = ask("backup.begin")
     if isinstance(slot, str):
         raise NotAllowed(slot)
-    until = time.monotonic() + PATIENCE_S
+    until = time.monotonic() + TIMEOUT_S
     while (part := ask("backup.next")) is None:
         if time.monotonic() > until:
-            raise GroupUnreachable(f"it has not written its snapshot within {PATIENCE_S:g} s")
-        time.sleep(AGAIN_S)
+            raise GroupUnreachable(f"it has not written its snapshot within {TIMEOUT_S:g} s")
+        time.sleep(POLL_S)
     checking = BackupChecker()
     aside = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:

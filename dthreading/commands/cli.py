@@ -28,7 +28,7 @@ from dthreading.commands import (
     why,
 )
 from dthreading.commands.failures import Failed
-from dthreading.commands.printing import complain
+from dthreading.commands.printing import print_error
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.completion import add_completion
 
@@ -59,28 +59,28 @@ def main(argv: Sequence[str] | None = None) -> int:
         if sys.stdout is not None:  # there is none when it was closed
             sys.stdout.flush()
     except ValueError as error:
-        complain(f"dthreading: {error}")
+        print_error(f"dthreading: {error}")
         return 2
     except BrokenPipeError:
         # The reader (head, less) has seen enough; the interpreter must not complain about it at its end.
         sys.stdout = None
         return 0
     except KeyboardInterrupt:
-        complain("dthreading: interrupted")
+        print_error("dthreading: interrupted")
         return 130
     except (Failed, GroupUnreachable) as error:  # the latter: there is no home to look for the embedded group in
         if error.args:
-            complain(f"dthreading: {error}")
+            print_error(f"dthreading: {error}")
         return 1
     except OSError as error:  # errors of replicas are part of the answer, so this is an output error
         sys.stdout = None
-        complain(f"dthreading: the answer cannot be written: {error.strerror or error}")
+        print_error(f"dthreading: the answer cannot be written: {error.strerror or error}")
         return 1
     return code
 
 
 def make_parser() -> argparse.ArgumentParser:
-    """For the command line."""
+    """The parser of all subcommands."""
     parser = argparse.ArgumentParser(
         prog="dthreading",
         description="Ask a group of dthreading replicas what they are doing, and change who is in it.",
@@ -89,23 +89,27 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"dthreading {__version__}")
     add_completion(parser)
-    reaching = argparse.ArgumentParser(add_help=False)
+    connection_options = argparse.ArgumentParser(add_help=False)
     where = "HOST:PORT,... (default: DTHREADING_SERVERS, else this user's embedded local group)"
-    reaching.add_argument("--servers", metavar="ADDRESSES", help=where)
-    reaching.add_argument("--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own")
+    connection_options.add_argument("--servers", metavar="ADDRESSES", help=where)
+    connection_options.add_argument(
+        "--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own"
+    )
     own = "a certificate of your own (PEM), in place of the secret (default: DTHREADING_TLS_CERT)"
-    reaching.add_argument("--tls-cert", metavar="FILE", help=own)
-    reaching.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
-    reaching.add_argument("--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show")
-    common = argparse.ArgumentParser(add_help=False, parents=[reaching])
+    connection_options.add_argument("--tls-cert", metavar="FILE", help=own)
+    connection_options.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
+    connection_options.add_argument(
+        "--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show"
+    )
+    common = argparse.ArgumentParser(add_help=False, parents=[connection_options])
     common.add_argument("--json", action="store_true", help="one JSON document instead of a table")
     commands = parser.add_subparsers(metavar="COMMAND")
     status.add_parser(commands, common)
     locks.add_parser(commands, common)
-    lock.add_parser(commands, reaching)
+    lock.add_parser(commands, connection_options)
     why.add_parser(commands, common)
     top.add_parser(commands, common)
-    page.add_parser(commands, reaching)
+    page.add_parser(commands, connection_options)
     sessions.add_parser(commands, common)
     release.add_parser(commands, common)
     delete.add_parser(commands, common)

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The problems that the replicas' answers show, one sentence each. `dthreading status` exits with 1 only if there is
-one.
+"""Diagnoses a group from its replicas' statuses: one sentence for each problem, for `dthreading status`.
 
 Each replica's own problems come from `wire/worries.py`. This adds those that only show from outside: who does not
 answer, and who does not belong with the others.
@@ -20,7 +19,7 @@ from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["crowded", "ids_of", "is_stray", "worries"]
+__all__ = ["ids_of", "is_stray", "worries", "zone_warning"]
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -42,8 +41,8 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
         if answer.get("member") and answer.get("asked", answer["address"]) not in configured
     ]
     leaders = {answer["cluster"]: answer["address"] for answer in answers if answer.get("role") == "leader"}
-    yield from _of_silence(answers)
-    yield from _of_lists(answers)
+    yield from _of_unreachable(answers)
+    yield from _of_cluster_lists(answers)
     yield from _of_replacements(answers)
     found = [(answer, list(_of_replica(answer, group, now_s))) for answer in answers if "error" not in answer]
     # A missing member is not reported again where the reason for its absence is.
@@ -65,8 +64,8 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
     yield from (_of_stray(answer, group, unnamed, how) for answer in answers if is_stray(answer))
 
 
-def crowded(answers: list[dict[str, Any]]) -> str:
-    """A warning if a majority of the members is in one zone; else ""."""
+def zone_warning(answers: list[dict[str, Any]]) -> str:
+    """A warning if the loss of one zone would take a majority of the members; else ""."""
     members = [answer for answer in answers if answer.get("member") and "database" not in answer]
     zones = Counter(zone for member in members if (zone := member.get("zone")))
     zone, count = max(zones.items(), key=lambda each: each[1], default=("", 0))
@@ -97,8 +96,8 @@ def _of_replacements(answers: list[dict[str, Any]]) -> Iterator[str]:
             )
 
 
-def _of_silence(answers: list[dict[str, Any]]) -> Iterator[str]:
-    """Reports silent replicas, grouped by reason: several usually fail for the same one."""
+def _of_unreachable(answers: list[dict[str, Any]]) -> Iterator[str]:
+    """Replicas that did not answer, grouped by reason: several usually fail for the same one."""
     silent: dict[tuple[str, bool], list[str]] = {}
     for answer in answers:
         if "error" in answer and not is_stray(answer):
@@ -124,7 +123,7 @@ def _of_replica(answer: dict[str, Any], group: str, now_s: float) -> Iterator[Wo
 
 
 def is_stray(answer: dict[str, Any]) -> bool:
-    """Whether it was configured and is no member, nor about to be one."""
+    """Whether a configured server is neither a member nor about to become one."""
     return answer.get("member") is False and answer.get("role") not in {"newcomer", "joining"}
 
 
@@ -150,7 +149,7 @@ def _of_stray(answer: dict[str, Any], group: str, unnamed: list[str], how: str) 
     return f"{server} {why}. Take it out of the list of servers, or start it {how}"
 
 
-def _of_lists(answers: list[dict[str, Any]]) -> Iterator[str]:
+def _of_cluster_lists(answers: list[dict[str, Any]]) -> Iterator[str]:
     """Reports forming replicas whose `--cluster` lists differ, and so will never meet."""
     lists: dict[tuple[str, ...], str] = {}
     for answer in answers:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading docs`: where the manual lies that came with the package, or one page of it."""
+"""`dthreading docs`: lists the pages of the installed manual, or prints one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.printing import nearest, print_json, print_table, say
+from dthreading.commands.printing import did_you_mean, print_json, print_table, say
 
 __all__ = ["add_parser"]
 
@@ -17,7 +17,7 @@ INSTALLED: Final = "share/doc/dthreading"
 
 
 def add_parser(commands: Any) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     about = "the manual: where its pages lie, or one of them"
     reading = commands.add_parser("docs", help=about, description=about)
     reading.add_argument("page", nargs="?", default="", metavar="PAGE", help="print this one, as in `docs errors`")
@@ -33,7 +33,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.page:
         path = pages.get(arguments.page.removesuffix(".md"))
         if path is None:
-            hint = nearest(arguments.page, pages)
+            hint = did_you_mean(arguments.page, pages)
             raise Refused(f"there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
         say(path.read_text(encoding="utf-8").rstrip())
     elif arguments.json:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.commands.printing import harmless
+from dthreading.commands.printing import escaped
 
 __all__ = ["Failed", "Refused"]
 
@@ -16,4 +16,4 @@ class Refused(ValueError):
     """Exit code 2, as for any ValueError: nothing was changed. The text may quote clients, so it is escaped."""
 
     def __init__(self, why: str) -> None:
-        super().__init__(harmless(why))
+        super().__init__(escaped(why))

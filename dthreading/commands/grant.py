@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading grant`: a line for the secret file of a program that shall do less than the group's secret allows."""
+"""`dthreading grant`: prints a grant, a line for a secret file that allows less than the group's secret."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ID_BYTES = 4
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     about = "print a line for a program's secret file that lets it do less than the group's secret"
     granting = commands.add_parser("grant", parents=[common], help=about, description=about)
     granting.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="default: client")
@@ -53,12 +53,12 @@ def _run(arguments: argparse.Namespace) -> int:
         raise Refused(str(error)) from None
     except ImportError:
         raise Refused(NEEDED) from None
-    _keep_to_ourselves()
+    _make_output_private()
     say(line)
     return 0
 
 
-def _keep_to_ourselves() -> None:
+def _make_output_private() -> None:
     """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
     with contextlib.suppress(OSError, ValueError):  # no file, or another user's
         output = sys.stdout.fileno()

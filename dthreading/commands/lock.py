@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import dthreading
 from dthreading import config, projects
-from dthreading.commands.printing import complain
+from dthreading.commands.printing import print_error
 from dthreading.commands.questions import settings_of
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
@@ -44,16 +44,16 @@ HELP: Final = f"""exit codes: the command's own, 128 + N if signal N ended it, o
 FENCE_VARIABLE: Final = "DTHREADING_FENCE"
 
 KILL_AFTER_S: Final = 10.0
-"""Time to clean up, as containers get it; and short, since somebody else may have the lock meanwhile."""
+"""Time to clean up, as containers get it. Short, since another process may hold the lock meanwhile."""
 
-ASK_S: Final = 1.0
-"""How often the group is asked whether an operator has taken the lock away, of which it tells nobody."""
+POLL_S: Final = 1.0
+"""How often to ask whether an operator has taken the lock away; the group sends no notice of that."""
 
 
-def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> None:
+    """Registers the subcommand."""
     locking = commands.add_parser(
-        "lock", parents=[reaching], help=ABOUT, description=ABOUT, epilog=HELP,
+        "lock", parents=[connection_options], help=ABOUT, description=ABOUT, epilog=HELP,
         usage="%(prog)s [OPTIONS] NAME -- COMMAND [ARGUMENT ...]", formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
     locking.add_argument("name", metavar="NAME", help="as in Lock(name=...)")
@@ -84,34 +84,34 @@ def _run(arguments: argparse.Namespace) -> int:
         raise ValueError(f"--shared {arguments.shared} lets nobody in: it is at least 1")
     if not hasattr(os, "fork"):
         raise ValueError("`dthreading lock` needs the signals and forks of Linux or macOS")
-    from dthreading.commands.supervisor import Supervisor  # noqa: PLC0415 - cannot be imported elsewhere
+    from dthreading.commands.supervisor import Supervisor  # noqa: PLC0415 - needs POSIX signals
 
     # Copy it first, since `configure` adds to the environment.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     config.configure(namespace=arguments.namespace)
     if settings_of(arguments).by_project:
         config.configure(namespace=projects.of_typed())
-    sys.argv[0] = f"lock -- {Path(arguments.command[0]).name}"  # which `dthreading why` calls the holder
+    sys.argv[0] = f"lock -- {Path(arguments.command[0]).name}"  # the holder's label in `dthreading why`
     with Supervisor(None if arguments.keep_running else arguments.kill_after) as supervisor:
         try:
             hold = _take(arguments.name, arguments.shared, arguments.wait)
         except DThreadingError as error:
-            complain(f"dthreading: {error}")
+            print_error(f"dthreading: {error}")
             return 2 if isinstance(error, dthreading.ObjectMismatch) else UNAVAILABLE
         if hold is None:
-            complain(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
+            print_error(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
             return TAKEN
         if hold.fence is not None:
             environment[FENCE_VARIABLE] = str(hold.fence)
         try:
-            status = supervisor.run(arguments.command, environment, hold.lasts)
+            status = supervisor.run(arguments.command, environment, hold.is_valid)
         except OSError as error:
-            complain(f"dthreading: {arguments.command[0]}: {error.strerror}")
+            print_error(f"dthreading: {arguments.command[0]}: {error.strerror}")
             status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
         if not hold.release() and not arguments.keep_running:
             return LOST
     if status == 128 + signal.SIGINT and supervisor.was_interrupted:
-        # A shell goes on with its script after Ctrl-C, unless that has ended what it was waiting for.
+        # A shell continues its script after Ctrl-C unless its child died of SIGINT.
         runtime.client().close()
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
@@ -124,7 +124,7 @@ def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:
     if wait_s is None:
         taken = lock.acquire()
     else:
-        # Time also runs out when nobody answers; the second call raises then.
+        # The first call also times out if the group is unreachable; the second one raises then.
         taken = (wait_s > 0 and lock.acquire(timeout=min(wait_s, runtime.TIMEOUT_MAX))) or lock.acquire(blocking=False)
     return _Hold(name, lock) if taken else None
 
@@ -139,20 +139,20 @@ class _Hold:
         self.fence = lock.fence if isinstance(lock, dthreading.Lock) else None
         self._is_taken_away = False
         self._is_lost = False
-        threading.Thread(target=self._ask_on, daemon=True).start()
+        threading.Thread(target=self._poll_holder, daemon=True).start()
 
-    def lasts(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether the hold is still ours. Never waits, and reports a loss once."""
         if not self._is_lost and (self._is_taken_away or not runtime.client().holds_are_valid(self._session)):
             self._is_lost = True
             why = "an operator has taken it" if self._is_taken_away else "its session is over"
             with contextlib.suppress(OSError):  # the command is stopped all the same
-                complain(f"dthreading: the lock {self._name!r} is lost: {why}")
+                print_error(f"dthreading: the lock {self._name!r} is lost: {why}")
         return not self._is_lost
 
     def release(self) -> bool:
         """Releases it. Returns whether it was ours until now."""
-        if not self.lasts():
+        if not self.is_valid():
             return False
         try:
             self._lock.release()
@@ -160,12 +160,12 @@ class _Hold:
             # An outage that begins only now has done no harm, and the lease gives the lock back.
             if runtime.client().state is State.CONNECTED:
                 self._is_taken_away = True
-                return self.lasts()
+                return self.is_valid()
         return True
 
-    def _ask_on(self) -> None:
+    def _poll_holder(self) -> None:
         while not self._is_taken_away:
-            time.sleep(ASK_S)
+            time.sleep(POLL_S)
             try:
                 holder = self._lock._ask("value" if self.fence is None else "holder", (), READ).value  # noqa: SLF001
             except ObjectGone:

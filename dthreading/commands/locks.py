@@ -7,8 +7,8 @@ import argparse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from dthreading.commands.lookup import look, meant
-from dthreading.commands.printing import complain, harmless, print_json, print_table, say, who
+from dthreading.commands.lookup import list_objects, similar_name
+from dthreading.commands.printing import escaped, print_error, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.listing import by_urgency, state_of
@@ -21,7 +21,7 @@ _PROJECT_COLUMNS: Final = tuple("project" if column == "namespace" else column f
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     listing = commands.add_parser("locks", parents=[common], help="the objects, who holds them and who waits")
     listing.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
     listing.set_defaults(run=_run)
@@ -29,12 +29,12 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
-    answer, objects = look(settings, arguments.name)
+    answer, objects = list_objects(settings, arguments.name)
     if arguments.json:
         print_json({"asked": answer["asked"], "replica": answer.get("replica"), "objects": objects})
     elif arguments.name and not objects:
-        hint = meant(settings, answer["asked"], arguments.name)
-        say(harmless(f"no objects whose name contains {arguments.name!r}{hint}"))
+        hint = similar_name(settings, answer["asked"], arguments.name)
+        say(escaped(f"no objects whose name contains {arguments.name!r}{hint}"))
     else:
         _print_objects(objects, _PROJECT_COLUMNS if settings.embedded else OBJECT_COLUMNS)
     if len(objects) == OBJECTS_LISTED_MAX:
@@ -44,9 +44,9 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _say_what_is_missing(part: str, there: int) -> None:
     if part:
-        complain(f"{OBJECTS_LISTED_MAX} objects are listed, and no more fit an answer: give more of the name")
+        print_error(f"{OBJECTS_LISTED_MAX} objects are listed, and no more fit an answer: give more of the name")
     elif there > OBJECTS_LISTED_MAX:
-        complain(
+        print_error(
             f"{OBJECTS_LISTED_MAX} objects of {there} are listed, those first that are held or waited for: `dthreading"
             " locks NAME` lists those whose name contains NAME"
         )
@@ -54,23 +54,23 @@ def _say_what_is_missing(part: str, there: int) -> None:
 
 def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) -> None:
     rows: list[tuple[str, ...]] = []
-    for known in by_urgency(objects):
-        holders = [who(holder) for holder in known["holders"]]
+    for entry in by_urgency(objects):
+        holders = [who(holder) for holder in entry["holders"]]
         rows.append(
             (
-                known["kind"],
-                known["name"],
-                known[columns[2]],
-                "broken: " + known["fault"] if known["fault"] else state_of(known) or "-",
+                entry["kind"],
+                entry["name"],
+                entry[columns[2]],
+                "broken: " + entry["fault"] if entry["fault"] else state_of(entry) or "-",
                 holders[0] if holders else "-",
-                str(known["waiting"] or "-"),
+                str(entry["waiting"] or "-"),
             )
         )
         rows += [("", "", "", "", holder, "") for holder in holders[1:]]
-        waiters = known["waiters"]
+        waiters = entry["waiters"]
         rows += [("", "", "", "", f"{place}. {who(waiter)}", "") for place, waiter in enumerate(waiters, 1)]
-        if len(waiters) < known["waiting"]:
-            rows.append(("", "", "", "", f"... and {known['waiting'] - len(waiters)} more", ""))
+        if len(waiters) < entry["waiting"]:
+            rows.append(("", "", "", "", f"... and {entry['waiting'] - len(waiters)} more", ""))
     if rows:
         print_table(columns, rows)
     else:

@@ -1,26 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The objects that a command means: all whose names contain a text, or the one of a name."""
+"""Looks up objects by name for the commands, and sends orders about them."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import socket
 from typing import Any
 
 from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.printing import harmless, nearest
-from dthreading.commands.questions import Refusal, ask_one, best_answer, failure
+from dthreading.commands.printing import did_you_mean, escaped
+from dthreading.commands.questions import NoAnswer, ask_one, best_answer
 from dthreading.config import Settings
 from dthreading.projects import shown
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.module_names import readable
 
-__all__ = ["add_name", "add_projects", "described", "find_one", "have_done", "look", "meant", "place_of", "signature"]
+__all__ = [
+    "add_name", "add_projects", "described", "find_one", "list_objects", "place_of", "send_order", "signature",
+    "similar_name",
+]  # fmt: skip
 
 
 def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
-    """Add the arguments that say which object is meant."""
+    """Adds the arguments that select one object."""
     command.add_argument("name", nargs="?" if optional else None, metavar="NAME", help="its name, in full")
     where = "its namespace or project, as `dthreading locks` shows it: needed where several have an object of that name"
     command.add_argument("--namespace", "--project", metavar="TEXT", help=where)
@@ -32,14 +36,14 @@ def find_one(
     """The status of the replica that was asked, and its entry for the object. `own`: the namespace or project to
     prefer where several have that name.
     """
-    answer, listed = look(settings, arguments.name)
+    answer, listed = list_objects(settings, arguments.name)
     name, namespace = arguments.name, arguments.namespace
-    named = [known for known in listed if known["name"] == name]
-    objects = [known for known in named if namespace is None or namespace in {known["namespace"], known.get("project")}]
-    objects = [known for known in objects if place_of(known) == own] or objects
+    named = [entry for entry in listed if entry["name"] == name]
+    objects = [entry for entry in named if namespace is None or namespace in {entry["namespace"], entry.get("project")}]
+    objects = [entry for entry in objects if place_of(entry) == own] or objects
     if len(objects) == 1:
         return answer, objects[0]
-    places = "; ".join(place_of(known) or "''" for known in objects or named)
+    places = "; ".join(place_of(entry) or "''" for entry in objects or named)
     if objects:
         why = (
             f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant: {places}"
@@ -49,21 +53,22 @@ def find_one(
     elif len(listed) == OBJECTS_LISTED_MAX:
         why = f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs not look"
     else:
-        hint = meant(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
+        hint = similar_name(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
         why = f"there is no object of the name {name!r}{hint}"
     raise Refused(why)
 
 
-def meant(settings: Settings, server: str, name: str) -> str:
-    """`nearest` among the group's objects. Not all may fit one answer, but a single typo leaves half of
-    a name intact.
-    """
+def similar_name(settings: Settings, server: str, name: str) -> str:
+    """`did_you_mean` among the group's objects. Not all may fit one answer, but a typo leaves half a name intact."""
     half = len(name) // 2
-    answers = [ask_one(settings, server, "locks", part) for part in {"", name[:half], name[half:]}]
-    return nearest(name, (known["name"] for listed in answers if not isinstance(listed, str) for known in listed))
+    names: list[str] = []
+    for part in {"", name[:half], name[half:]}:
+        with contextlib.suppress(NoAnswer):
+            names += [entry["name"] for entry in ask_one(settings, server, "locks", part)]
+    return did_you_mean(name, names)
 
 
-def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+def list_objects(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     """The status of the most up-to-date replica, and the objects whose name contains `part`."""
     answer, objects = best_answer(settings, "locks", part)
     add_projects(settings, objects)
@@ -73,23 +78,23 @@ def look(settings: Settings, part: str) -> tuple[dict[str, Any], list[dict[str, 
 def add_projects(settings: Settings, objects: list[dict[str, Any]]) -> None:
     """In the embedded group a namespace is a project or one of its files: adds its short form to each object."""
     if settings.embedded:
-        for known in objects:
-            known["project"] = shown(known["namespace"])
+        for entry in objects:
+            entry["project"] = shown(entry["namespace"])
 
 
-def have_done(settings: Settings, server: str, done: str, order: str, *about: object) -> bool:
+def send_order(settings: Settings, server: str, done: str, order: str, *about: object) -> bool:
     """Sends an order to one replica. False: there was nothing to do. `done` names the result, for an error."""
-    answer = ask_one(settings, server, order, *about)
-    if isinstance(answer, Refusal):
-        raise Failed(failure(server, answer))
-    if isinstance(answer, str):
-        raise Failed(f"{server} did not say whether it is {done}: {answer}")
-    return bool(answer)
+    try:
+        return bool(ask_one(settings, server, order, *about))
+    except NoAnswer as error:
+        if error.is_denied:
+            raise
+        raise Failed(f"{server} did not say whether it is {done}: {error.reason}") from None
 
 
 def signature() -> str:
-    """Who uses force, for the replicas' logs."""
-    import getpass  # noqa: PLC0415 - brings much
+    """The user and host behind a --force, for the replicas' logs."""
+    import getpass  # noqa: PLC0415 - slow to import
 
     try:
         user = getpass.getuser()
@@ -98,12 +103,12 @@ def signature() -> str:
     return readable(f"{user} on {socket.gethostname()}")[:200]
 
 
-def described(known: dict[str, Any]) -> str:
+def described(entry: dict[str, Any]) -> str:
     """The object, for people."""
-    place = place_of(known)
-    return harmless(f"{known['kind']} {known['name']!r}" + (f" of {place}" if place else ""))
+    place = place_of(entry)
+    return escaped(f"{entry['kind']} {entry['name']!r}" + (f" of {place}" if place else ""))
 
 
-def place_of(known: dict[str, Any]) -> str:
-    """As `dthreading locks` shows it."""
-    return str(known.get("project", known["namespace"]))
+def place_of(entry: dict[str, Any]) -> str:
+    """The object's namespace or project, as `dthreading locks` shows it."""
+    return str(entry.get("project", entry["namespace"]))

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading members`: who is in the group, and changing that while the group serves.
+"""`dthreading members`: lists the group's members, and changes them while the group serves.
 
 Each command states the desired result, and repeats that until it is reached; any replica passes it on to the leader. So
-a command may be interrupted and given again, and what it began goes on meanwhile.
+a command may be interrupted and given again, and what it began continues meanwhile.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import errno
 import os
 import subprocess
@@ -15,25 +16,27 @@ import sys
 import time
 from typing import Any, Final
 
-from dthreading.commands.diagnosis import crowded
+from dthreading.commands.diagnosis import zone_warning
 from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.printing import complain, print_json, print_table, say
-from dthreading.commands.questions import Refusal, ask_all, ask_one, configured_servers, failure, is_same, settings_of
+from dthreading.commands.printing import print_error, print_json, print_table, say
+from dthreading.commands.questions import NoAnswer, ask_all, ask_one, configured_servers, is_same, settings_of
 from dthreading.config import Settings
 
 __all__ = ["add_parser", "add_recovery"]
 
-AGAIN_S: Final = 0.1
+POLL_S: Final = 0.1
 """The interval of polling while the group works on a change."""
 
 STARTING_S: Final = 5.0
 """How long a newcomer may take to listen: its process was started a moment ago, perhaps by the same script."""
 
-UNANSWERED_S: Final = 15.0
+TIMEOUT_S: Final = 15.0
 """How long no replica may answer before the command gives up: several elections, and every address tried."""
 
-LOOKING_S: Final = 3.0
+LIST_TIMEOUT_S: Final = 3.0
 """The same for `list`: long enough for an election."""
+
+NOT_LISTENING: Final = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))
 
 COLUMNS: Final = ("replica", "address", "role", "state")
 
@@ -47,7 +50,7 @@ HELP: Final = """commands:
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     about = "the members of the group, and changing them while it serves"
     members = commands.add_parser(
         "members", help=about, description=about, epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -71,7 +74,7 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 
 def add_recovery(commands: Any) -> None:
-    """Add `recover-unsafe`, which is done on a survivor's machine, by the server's own program."""
+    """Adds `recover-unsafe`, which runs `dthreading-server` on a survivor's machine."""
     about = "a majority of the members is lost for good: make a new group of what a survivor's data directory holds"
     recovering = commands.add_parser("recover-unsafe", help=about, description=about)
     recovering.add_argument("directory", metavar="DIR", help="the survivor's data directory; it stays as it is")
@@ -89,11 +92,11 @@ def _recover(arguments: argparse.Namespace) -> int:
 
 def _run(arguments: argparse.Namespace) -> int:
     settings, verb = settings_of(arguments), arguments.verb
-    group = _Group(settings, patient=verb is not _list)
+    group = _Group(settings, is_change=verb is not _list)
     try:
         answer = verb(arguments, group)
     except KeyboardInterrupt:
-        complain("dthreading: interrupted; what was begun goes on, and the same command shows how far it is")
+        print_error("dthreading: interrupted; what was begun goes on, and the same command shows how far it is")
         return 130
     if arguments.json:
         print_json({key: value for key, value in answer.items() if key != "servers"})
@@ -102,8 +105,8 @@ def _run(arguments: argparse.Namespace) -> int:
         print_table(COLUMNS, [tuple(str(row[column]) for column in COLUMNS) for row in rows])
     else:
         say(answer["say"])
-    if verb in {_add, _remove, _replace} and (why := crowded(ask_all(settings))):
-        complain(why)
+    if verb in {_add, _remove, _replace} and (why := zone_warning(ask_all(settings))):
+        print_error(why)
     return 0
 
 
@@ -117,7 +120,7 @@ def _list(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 def _add(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
     newcomers = [group.newcomer(address) for address in dict.fromkeys(arguments.addresses)]
-    # Each is asked for before any is waited for: so they come in together, if they can.
+    # Request all before waiting for any, so that they can join together.
     for newcomer in newcomers:
         group.ask("add", *newcomer, once=True)
     answers = [group.ask("add", *newcomer) for newcomer in newcomers]
@@ -141,24 +144,24 @@ def _transfer(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 
 class _Group:
-    """The group as it is asked: the servers of the settings, and those that the group has told of since.
+    """Asks the configured servers, and those that their answers name.
 
     Args:
-        patient: say what is waited for, on standard error.
+        is_change: wait longer, and report progress on standard error.
 
     """
 
-    def __init__(self, settings: Settings, *, patient: bool) -> None:
+    def __init__(self, settings: Settings, *, is_change: bool) -> None:
         self._settings = settings
         self._servers = list(configured_servers(settings))
-        self._patient = patient
-        self._said = ""
+        self._is_change = is_change
+        self._last_progress = ""
 
     def ask(self, verb: str, *about: object, once: bool = False) -> dict[str, Any]:
-        """Asks until it is done.
+        """Repeats the request until the group has done it.
 
         Args:
-            verb: what of `members` is asked.
+            verb: the subcommand of `members`.
             about: its arguments.
             once: one answer is enough, whatever it says.
 
@@ -167,16 +170,17 @@ class _Group:
             Failed: nobody answers.
 
         """
-        patience_s = UNANSWERED_S if self._patient else LOOKING_S
-        deadline = time.monotonic() + patience_s
+        timeout_s = TIMEOUT_S if self._is_change else LIST_TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         why = ""
         while True:
-            refusals = []
+            denials = []
             for server in list(self._servers):
-                answer: dict[str, Any] | str = ask_one(self._settings, server, f"members.{verb}", *about)
-                if isinstance(answer, str):
-                    why = f"{server}: {answer}"
-                    refusals += [failure(server, answer)] if isinstance(answer, Refusal) else []
+                try:
+                    answer: dict[str, Any] = ask_one(self._settings, server, f"members.{verb}", *about)
+                except NoAnswer as error:
+                    why = f"{server}: {error.reason}"
+                    denials += [str(error)] if error.is_denied else []
                     continue
                 self._servers += [other for other in answer.get("servers", ()) if other not in self._servers]
                 if answer.get("refused"):
@@ -186,15 +190,15 @@ class _Group:
                     continue
                 if answer.get("done") or once:
                     return answer
-                self._say(answer["say"])
-                deadline = time.monotonic() + patience_s
+                self._report_progress(answer["say"])
+                deadline = time.monotonic() + timeout_s
                 break
-            if len(refusals) == len(self._servers):
-                raise Failed(refusals[0])
+            if len(denials) == len(self._servers):
+                raise Failed(denials[0])
             if time.monotonic() > deadline:
-                why = refusals[0] if refusals else why
+                why = denials[0] if denials else why
                 raise Failed(f"no replica could answer for the group ({why}); `dthreading status` says more")
-            time.sleep(AGAIN_S)
+            time.sleep(POLL_S)
 
     def member(self, typed: str) -> str:
         """The member's address as the group spells it, given another spelling or only its host; else what was typed."""
@@ -210,26 +214,15 @@ class _Group:
         return same[0] if len(same) == 1 else typed
 
     def newcomer(self, address: str) -> tuple[str, bytes]:
-        """The address and incarnation of a replica that is to become a member: it is asked itself what it is.
+        """The address and incarnation of a replica that is to become a member, from its own status.
 
         Raises:
-            Refused: nobody is there, or somebody who cannot be a member.
+            Refused: no replica answers there, or it cannot become a member.
 
         """
         if ":" not in address or not (address.startswith("unix:") or address.rpartition(":")[2].isdecimal()):
             raise Refused(f"{address!r} is not an address: write host:port, as the newcomer's --listen has it")
-        deadline = time.monotonic() + STARTING_S
-        nobody = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))
-        while (about := ask_one(self._settings, address, "status")) in nobody and time.monotonic() < deadline:
-            self._say(f"nobody answers at {address} yet ({about})")
-            time.sleep(AGAIN_S)
-        if isinstance(about, Refusal):
-            raise Refused(failure(address, about))
-        if isinstance(about, str):
-            raise Refused(
-                f"no newcomer answers at {address} ({about}): start it first, with dthreading-server --listen {address}"
-                " --join and the address of a member, and the secret file of the group"
-            )
+        about = self._status_when_started(address)
         if about["role"] == "forming":
             raise Refused(
                 f"the replica at {address} waits to form a group of its own (--cluster): clear its data directory and"
@@ -243,15 +236,32 @@ class _Group:
             )
         return about["address"], about["incarnation"]
 
+    def _status_when_started(self, address: str) -> Any:
+        """The status of a newcomer, which may not listen yet."""
+        deadline = time.monotonic() + STARTING_S
+        while True:
+            try:
+                return ask_one(self._settings, address, "status")
+            except NoAnswer as error:
+                if error.is_denied:
+                    raise Refused(str(error)) from None
+                if error.reason not in NOT_LISTENING or time.monotonic() >= deadline:
+                    raise Refused(
+                        f"no newcomer answers at {address} ({error.reason}): start it first, with dthreading-server"
+                        f" --listen {address} --join and the address of a member, and the secret file of the group"
+                    ) from None
+                self._report_progress(f"nobody answers at {address} yet ({error.reason})")
+                time.sleep(POLL_S)
+
     def _cluster(self) -> str:
-        """The id of the group, from whoever answers first."""
+        """The id of the group, from the first replica that knows it."""
         for server in self._servers:
-            answer = ask_one(self._settings, server, "status")
-            if not isinstance(answer, str) and answer["cluster"]:
-                return str(answer["cluster"])
+            with contextlib.suppress(NoAnswer):
+                if cluster := ask_one(self._settings, server, "status")["cluster"]:
+                    return str(cluster)
         return ""
 
-    def _say(self, sentence: str) -> None:
-        if self._patient and sentence != self._said:
-            self._said = sentence
-            complain(f"waiting: {sentence}")
+    def _report_progress(self, sentence: str) -> None:
+        if self._is_change and sentence != self._last_progress:
+            self._last_progress = sentence
+            print_error(f"waiting: {sentence}")

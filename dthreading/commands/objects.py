@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading objects`: the users' classes that the group knows, and bringing them to it."""
+"""`dthreading objects`: lists, adds and removes users' replicated classes."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.printing import nearest, print_json, print_table, say
+from dthreading.commands.printing import did_you_mean, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 
 __all__ = ["add_parser"]
 
-AGAIN_S: Final = 0.05
+POLL_S: Final = 0.05
 """The interval of polling while the group works on a change."""
 
-PATIENCE_S: Final = 15.0
+TIMEOUT_S: Final = 15.0
 """How long it may take: several elections."""
 
 COLUMNS: Final = ("class", "version", "namespace", "objects")
@@ -36,7 +36,7 @@ A class belongs to the namespace of the programs that use it: DTHREADING_NAMESPA
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     about = "the users' classes that the group knows, and bringing them to it"
     objects = commands.add_parser(
         "objects", help=about, description=about, epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -72,12 +72,12 @@ def _add(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if settings.embedded:
         raise Refused("the embedded group takes each class from the program that uses it: just run that")
-    known = _known(arguments.place)
+    known = _class_info(arguments.place)
     packed = known.packed
     knowing = [answer["replica"] for answer in ask_all(settings) if answer.get("machine_version", 0) > 1]
     namespace = settings.namespace if arguments.namespace is None else arguments.namespace
     about = namespace, known.version, packed.program.encode(), False, packed.origin.encode()
-    return _tell(arguments, _ask(arguments, "add", *about, *knowing))  # the last for leaders of version 0.1.0
+    return _print_result(arguments, _ask(arguments, "add", *about, *knowing))  # the last for leaders of version 0.1.0
 
 
 def _remove(arguments: argparse.Namespace) -> int:
@@ -91,14 +91,14 @@ def _remove(arguments: argparse.Namespace) -> int:
         if known["name"] == arguments.name and wanted in {None, known["namespace"]}
     ]
     if len(found) != 1:
-        hint = nearest(arguments.name, {known["name"] for known in listed["classes"]} - {arguments.name})
+        hint = did_you_mean(arguments.name, {known["name"] for known in listed["classes"]} - {arguments.name})
         absent = f"not there{hint or '; `list` shows all'}"
         there = f"in {len(found)} namespaces: say which, with --namespace" if found else absent
         raise Refused(f"the class {arguments.name} is {there}")
-    return _tell(arguments, _ask(arguments, "remove", found[0], arguments.name))
+    return _print_result(arguments, _ask(arguments, "remove", found[0], arguments.name))
 
 
-def _tell(arguments: argparse.Namespace, answer: dict[str, Any]) -> int:
+def _print_result(arguments: argparse.Namespace, answer: dict[str, Any]) -> int:
     if arguments.json:
         print_json({"done": True, "say": answer["say"]})
     else:
@@ -108,7 +108,7 @@ def _tell(arguments: argparse.Namespace, answer: dict[str, Any]) -> int:
 
 def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any]:
     """Repeats the request until the group has done it."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     settings = settings_of(arguments)
     while True:
         try:
@@ -121,10 +121,10 @@ def _ask(arguments: argparse.Namespace, verb: str, *about: Any) -> dict[str, Any
             return answer
         if time.monotonic() > deadline:
             raise Failed(f"the group has not done it yet ({answer['say']}); `dthreading status` says more")
-        time.sleep(AGAIN_S)
+        time.sleep(POLL_S)
 
 
-def _known(place: str) -> Any:
+def _class_info(place: str) -> Any:
     """The `ClassInfo` of the class at `place`.
 
     Raises:

@@ -8,9 +8,9 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.printing import complain, harmless, say
-from dthreading.commands.questions import ask_one, failure, settings_of, showing
+from dthreading.commands.failures import Refused
+from dthreading.commands.printing import escaped, print_error, say
+from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
 
 if TYPE_CHECKING:
     from dthreading.config import Settings
@@ -20,9 +20,9 @@ __all__ = ["add_parser"]
 ABOUT: Final = "open the page of who holds and who waits in a browser"
 
 
-def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
-    opening = commands.add_parser("page", parents=[reaching], help=ABOUT, description=ABOUT)
+def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> None:
+    """Registers the subcommand."""
+    opening = commands.add_parser("page", parents=[connection_options], help=ABOUT, description=ABOUT)
     opening.add_argument(
         "--print", action="store_true", help="only write its address, with a key that is good for a day"
     )
@@ -34,25 +34,23 @@ def add_parser(commands: Any, reaching: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     page = _find(settings_of(arguments), arguments.namespace)
     if page["fingerprint"]:
-        complain(
+        print_error(
             "The browser will warn of the certificate, which the replica has made itself. Go on if its SHA-256"
-            f" fingerprint is {harmless(page['fingerprint'])}"
+            f" fingerprint is {escaped(page['fingerprint'])}"
         )
     if not arguments.print:
         if _open(f"{page['url']}#ticket={page['ticket']}"):
-            say(harmless(f"opened {page['url']}"))
+            say(escaped(f"opened {page['url']}"))
             return 0
-        complain("There is no browser here. Open this address in one; whoever has it can look, for a day:")
-    say(harmless(f"{page['url']}#key={page['key']}"))
+        print_error("There is no browser here. Open this address in one; whoever has it can look, for a day:")
+    say(escaped(f"{page['url']}#key={page['key']}"))
     return 0
 
 
 def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any]:
     """The address and key from the first replica that serves a page."""
-    for replica in sorted(showing(settings), key=lambda replica: not replica["serves_page"]):
-        answer: dict[str, Any] | str | None = ask_one(settings, replica["asked"], "page", *namespaces)
-        if isinstance(answer, str):
-            raise Failed(failure(replica["asked"], answer))
+    for replica in sorted(replicas_with_overview(settings), key=lambda replica: not replica["serves_page"]):
+        answer: dict[str, Any] | None = ask_one(settings, replica["asked"], "page", *namespaces)
         if answer and "refused" in answer:
             raise Refused(answer["refused"])
         if answer:
@@ -61,7 +59,7 @@ def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any]:
 
 
 def _open(url: str) -> bool:
-    import webbrowser  # noqa: PLC0415 - brings much
+    import webbrowser  # noqa: PLC0415 - slow to import
 
     # Without a display `webbrowser` would start a text browser, which runs no script.
     has_screen = sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))

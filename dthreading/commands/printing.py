@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the commands say: the answer on standard output, anything else on standard error."""
+"""Output of the commands: tables, JSON, and the wording of durations and sessions."""
 
 from __future__ import annotations
 
@@ -10,23 +10,26 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-__all__ = ["complain", "cut", "harmless", "lasting", "nearest", "print_json", "print_table", "say", "table_of", "who"]
+__all__ = [
+    "cut", "did_you_mean", "duration_of", "escaped", "print_error", "print_json", "print_table", "say", "table_of",
+    "who",
+]  # fmt: skip
 
 _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
 """A unit is used from twice its size on."""
 
 
-WIDE: Final = 64
+CELL_WIDTH_MAX: Final = 64
 """A longer cell shifts only its own row, and does not widen the column: a name may have a thousand characters."""
 
 
 def say(text: str) -> None:
-    """The answer, on standard output."""
+    """Prints a result on standard output."""
     print(text)
 
 
-def complain(text: str) -> None:
-    """Anything else, on standard error."""
+def print_error(text: str) -> None:
+    """Prints an error, a warning or progress on standard error."""
     print(text, file=sys.stderr, flush=True)
 
 
@@ -40,34 +43,34 @@ def _plain(value: object) -> object:
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """On standard output."""
+    """Prints `table_of` on standard output."""
     print(*table_of(columns, rows), sep="\n")
 
 
 def table_of(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
-    """Columns as wide as they need; names and labels come from clients, so nothing in them may move the cursor."""
-    table = [[column.upper() for column in columns], *([harmless(cell) for cell in row] for row in rows)]
-    widths = [_width([_places(row[at]) for row in table]) for at in range(len(columns))]
+    """The lines of a table. Cells are escaped, since names and labels come from clients."""
+    table = [[column.upper() for column in columns], *([escaped(cell) for cell in row] for row in rows)]
+    widths = [_column_width([_display_width(row[at]) for row in table]) for at in range(len(columns))]
     for row in table:
-        cells = (cell + " " * (width - _places(cell)) for cell, width in zip(row, widths, strict=True))
+        cells = (cell + " " * (width - _display_width(cell)) for cell, width in zip(row, widths, strict=True))
         yield "  ".join(cells).rstrip()
 
 
-def cut(line: str, places: int) -> str:
+def cut(line: str, width: int) -> str:
     """As much of the line as fits that many terminal columns."""
-    line = line[:places]
-    while _places(line) > places:
+    line = line[:width]
+    while _display_width(line) > width:
         line = line[:-1]
     return line
 
 
-def _width(places: list[int]) -> int:
+def _column_width(widths: list[int]) -> int:
     """The width of a column, given those of its header and cells. Long cells count only if all are long."""
-    header, *cells = places
-    return max(header, *([width for width in cells if width <= WIDE] or cells), 0)
+    header, *cells = widths
+    return max(header, *([width for width in cells if width <= CELL_WIDTH_MAX] or cells), 0)
 
 
-def _places(text: str) -> int:
+def _display_width(text: str) -> int:
     """How many terminal columns the text takes."""
     if text.isascii():
         return len(text)
@@ -75,12 +78,12 @@ def _places(text: str) -> int:
     return len(text) + wide - sum(unicodedata.combining(character) > 0 for character in text)
 
 
-def harmless(text: str) -> str:
+def escaped(text: str) -> str:
     """Text from clients, with control characters escaped."""
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 
 
-def nearest(name: str, names: Iterable[str]) -> str:
+def did_you_mean(name: str, names: Iterable[str]) -> str:
     """A "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
     by_lower = {known.lower(): known for known in names}
     near = difflib.get_close_matches(name.lower(), by_lower, 1)
@@ -88,7 +91,7 @@ def nearest(name: str, names: Iterable[str]) -> str:
     return f"; did you mean {by_lower[near[0]]!r}?" if near else ""
 
 
-def lasting(party: dict[str, Any]) -> str:
+def duration_of(party: dict[str, Any]) -> str:
     """How long a party has held or waited, in words; "" if the replica does not know."""
     seconds = party.get("for_s")
     if seconds is None:
@@ -100,5 +103,5 @@ def lasting(party: dict[str, Any]) -> str:
 def who(party: dict[str, Any]) -> str:
     """A holder or waiter, for people."""
     operation = f" in {party['operation']}" if party.get("operation") else ""
-    since = lasting(party)
+    since = duration_of(party)
     return f"{party['label'] or '?'} (session {party['session']}){operation}{since and f', {since}'}"

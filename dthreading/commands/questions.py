@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How the commands ask: each replica separately, so an answer is that replica's own state, without a quorum.
+"""Queries to replicas. Each is asked separately, so an answer is that replica's own state, without a quorum.
 
 That works also when the group is down, which is when one wants to look.
 """
@@ -7,26 +7,42 @@ That works also when the group is down, which is when one wants to look.
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, Final
 
 from dthreading import config
 from dthreading.commands.failures import Failed
-from dthreading.commands.printing import complain
+from dthreading.commands.printing import print_error
 from dthreading.config import Settings
 from dthreading.connection import admin_client, embedded, resolve
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 __all__ = [
-    "Refusal", "ask_all", "ask_one", "best_answer", "configured_servers", "failure", "in_order", "is_same",
-    "settings_of", "showing", "tell_silent", "warn_of_age", "why_not",
+    "NoAnswer", "ask_all", "ask_one", "best_answer", "configured_servers", "failures_in", "is_same",
+    "most_current_first", "replicas_with_overview", "settings_of", "warn_if_stale",
 ]  # fmt: skip
 
+_NOT_RUNNING: Final = (
+    "the embedded local group does not run now: the next program that needs it starts it"
+    " (DTHREADING_SERVERS or --servers names replicas elsewhere)"
+)
 
-class Refusal(str):
-    """An error that is not silence: a secret, a right or a certificate is wrong. Waiting does not help."""
 
-    __slots__ = ()
+class NoAnswer(Failed):
+    """A replica could not be asked. `is_denied`: a secret, right or certificate is wrong, so waiting does not help."""
+
+    def __init__(self, server: str, reason: str, *, is_denied: bool = False) -> None:
+        # A denial is worded apart: "did not answer" sends people to check the network.
+        super().__init__(f"no access to {server}: {reason}" if is_denied else f"{server} did not answer: {reason}")
+        self.reason = reason
+        self.is_denied = is_denied
+
+    @classmethod
+    def of(cls, server: str, error: Exception) -> NoAnswer:
+        """For an error of the connection."""
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        return cls(server, reason, is_denied=isinstance(error, admin_client.FINAL))
 
 
 def settings_of(arguments: argparse.Namespace) -> Settings:
@@ -47,8 +63,8 @@ def configured_servers(settings: Settings) -> tuple[str, ...]:
 
 
 def ask_all(settings: Settings) -> list[dict[str, Any]]:
-    """The status of the members, as the group knows them, then that of every configured server that is none: `member`
-    says which. Where there is no answer, `error` says why, and `refused` whether that is a `Refusal`.
+    """The status of each member, then of each configured server that is not one; `member` tells them apart. Where there
+    is no answer, `error` says why, and `refused` whether access was denied.
 
     Configured servers may belong to several groups. The members are then those of one that has a leader, of which most
     answer, and that is the largest.
@@ -66,7 +82,7 @@ def ask_all(settings: Settings) -> list[dict[str, Any]]:
     absent = tuple(address for address, answer in members.items() if answer is None)
     members |= zip(absent, _ask_each(settings, absent), strict=True)
     others = [answer for answer in answers if not any(answer is member for member in members.values())]
-    # Those that gave no answer, too, are called as the group calls them.
+    # Members that did not answer are listed under the group's address for them, too.
     seen = [
         {**answer, "member": True} | ({"address": address} if "error" in answer else {})
         for address, answer in members.items()
@@ -81,7 +97,7 @@ def _weight(answers: list[dict[str, Any]]) -> tuple[bool, int, int]:
 
 
 def _find(member: str, answers: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """What the member of that address has answered, under whatever name it was asked."""
+    """The status of the member at that address, under whichever name it was asked."""
     for answer in answers:
         if answer["address"] == member and "error" not in answer:
             return answer
@@ -89,98 +105,92 @@ def _find(member: str, answers: list[dict[str, Any]]) -> dict[str, Any] | None:
 
 
 def is_same(server: str, member: str) -> bool:
-    """Whether two names mean one place: `localhost:7450` is `127.0.0.1:7450`."""
+    """Whether two addresses resolve to the same endpoint: `localhost:7450` is `127.0.0.1:7450`."""
     if server == member:
         return True
     try:
         places = {endpoint.address for endpoint in resolve.endpoints(server)}
         return any(endpoint.address in places for endpoint in resolve.endpoints(member))
-    except (GroupUnreachable, ValueError):  # which is a port that is no number
+    except (GroupUnreachable, ValueError):  # the latter: a port that is not a number
         return False
 
 
 def _ask_each(settings: Settings, servers: tuple[str, ...]) -> list[dict[str, Any]]:
     """Asks all servers for their status, in parallel."""
-    if not servers:
-        return []
-    with ThreadPoolExecutor(len(servers)) as pool:
-        answers = list(pool.map(lambda server: ask_one(settings, server, "status"), servers))
-    return [
-        {"address": server, "asked": server, "error": answer, "refused": isinstance(answer, Refusal)}
-        if isinstance(answer, str)
-        else {**answer, "asked": server}
-        for server, answer in zip(servers, answers, strict=True)
-    ]
+
+    def status_of(server: str) -> dict[str, Any]:
+        try:
+            return {**ask_one(settings, server, "status"), "asked": server}
+        except NoAnswer as error:
+            return {"address": server, "asked": server, "error": error.reason, "refused": error.is_denied}
+
+    with ThreadPoolExecutor(len(servers) or 1) as pool:
+        return list(pool.map(status_of, servers))
 
 
 def ask_one(settings: Settings, server: str, question: str, *about: object) -> Any:
-    """The answer, or as a string the reason why there is none."""
+    """The answer of one replica.
+
+    Raises:
+        NoAnswer: it cannot be reached, denies access, or answers with a string, which is a reason.
+
+    """
     try:
-        return admin_client.ask_server(settings, server, question, about)
+        answer = admin_client.ask_server(settings, server, question, about)
     except (OSError, DThreadingError) as error:
         absent = isinstance(error, FileNotFoundError | ConnectionRefusedError)
         if absent and settings.embedded and server == embedded.server_name():
-            return (
-                "the embedded local group does not run now: the next program that needs it starts it"
-                " (DTHREADING_SERVERS or --servers names replicas elsewhere)"
-            )
-        return why_not(error)
-
-
-def why_not(error: Exception) -> str:
-    """Why a replica could not be asked, for people."""
-    why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-    return Refusal(why) if isinstance(error, admin_client.FINAL) else why
-
-
-def failure(server: str, why: str) -> str:
-    """The message for a failed question. A refusal is worded apart: "did not answer" sends people to
-    check the network.
-    """
-    return f"no access to {server}: {why}" if isinstance(why, Refusal) else f"{server} did not answer: {why}"
+            raise NoAnswer(server, _NOT_RUNNING) from None
+        raise NoAnswer.of(server, error) from None
+    if isinstance(answer, str):
+        raise NoAnswer(server, answer)
+    return answer
 
 
 def best_answer(settings: Settings, question: str, *about: object) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     """The status of the most up-to-date replica, and its answer to a question that lists things."""
-    everybody = ask_all(settings)
-    for answer in in_order(everybody):
-        listed = ask_one(settings, answer["asked"], question, *about)
-        if not isinstance(listed, str):
-            warn_of_age(answer)
-            return answer, listed
-        complain(failure(answer["address"], listed))
-    tell_silent(everybody)
-    if all("error" in answer and not answer["refused"] for answer in everybody):
+    statuses = ask_all(settings)
+    for answer in most_current_first(statuses):
+        try:
+            listed = ask_one(settings, answer["asked"], question, *about)
+        except NoAnswer as error:
+            print_error(str(NoAnswer(answer["address"], error.reason, is_denied=error.is_denied)))
+            continue
+        warn_if_stale(answer)
+        return answer, listed
+    for failure in failures_in(statuses):
+        print_error(failure)
+    if all("error" in answer and not answer["refused"] for answer in statuses):
         raise Failed("no replica answered")
     raise Failed
 
 
-def in_order(everybody: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def most_current_first(statuses: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The replicas that answered, the most up-to-date first: the leader, then by how much they have applied."""
-    answers = [answer for answer in everybody if "error" not in answer]
+    answers = [answer for answer in statuses if "error" not in answer]
     return sorted(answers, key=lambda answer: (answer.get("role") == "leader", answer.get("applied", 0)), reverse=True)
 
 
-def showing(settings: Settings) -> list[dict[str, Any]]:
+def replicas_with_overview(settings: Settings) -> list[dict[str, Any]]:
     """The statuses of the replicas that can give an overview, the most up-to-date first; at least one."""
-    everybody = ask_all(settings)
-    answers = in_order(everybody)
+    statuses = ask_all(settings)
+    answers = most_current_first(statuses)
     if not answers:
-        raise Failed("; ".join(dict.fromkeys(failure(answer["address"], answer["error"]) for answer in everybody)))
+        raise Failed("; ".join(dict.fromkeys(failures_in(statuses))))
     able = [answer for answer in answers if answer.get("shows") and answer["cluster"]]
     if able:
         return able
     raise Failed("the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`")
 
 
-def warn_of_age(answer: dict[str, Any]) -> None:
+def warn_if_stale(answer: dict[str, Any]) -> None:
     """Warns that the answer of a replica without a leader may be out of date."""
     if answer.get("leader") is None:
-        complain(f"{answer['address']} hears no leader: this is what it knew last, and may be out of date")
+        print_error(f"{answer['address']} hears no leader: this is what it knew last, and may be out of date")
 
 
-def tell_silent(everybody: list[dict[str, Any]]) -> None:
-    """Says who did not answer, and why."""
-    for answer in everybody:
+def failures_in(statuses: list[dict[str, Any]]) -> Iterator[str]:
+    """A message for each replica that did not answer `ask_all`."""
+    for answer in statuses:
         if "error" in answer:
-            complain(failure(answer["address"], answer["error"]))
+            yield str(NoAnswer(answer["address"], answer["error"], is_denied=answer["refused"]))

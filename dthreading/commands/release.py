@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading release`: takes a lock from a program that does not give it back, or all that a program has."""
+"""`dthreading release`: takes a lock from its holder by force, or ends a session."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import argparse
 from typing import Any, Final
 
 from dthreading.commands.failures import Refused
-from dthreading.commands.lookup import add_name, described, find_one, have_done, signature
-from dthreading.commands.printing import harmless, print_json, say, who
+from dthreading.commands.lookup import add_name, described, find_one, send_order, signature
+from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.config import Settings
 from dthreading.kinds import Family, kinds_of
@@ -24,7 +24,7 @@ twice unnoticed.
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     releasing = commands.add_parser("release", parents=[common], help=ABOUT, description=ABOUT)
     add_name(releasing, optional=True)
     ending = "end this session of `dthreading sessions`, as if its lease had run out"
@@ -42,18 +42,18 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _release(settings: Settings, arguments: argparse.Namespace) -> int:
-    answer, known = find_one(settings, arguments)
-    if known["kind"] not in LOCKS:
-        raise Refused(f"{described(known)} is no lock: --session takes from a program all that it has")
-    if not known["holders"]:
-        raise Refused(f"{described(known)} is held by nobody")
-    holders = " and ".join(map(who, known["holders"]))
-    if known.get("kept"):
-        raise Refused(f"{described(known)} is kept by {holders}, whose threads take turns with it: --session takes it")
+    answer, entry = find_one(settings, arguments)
+    if entry["kind"] not in LOCKS:
+        raise Refused(f"{described(entry)} is no lock: --session takes from a program all that it has")
+    if not entry["holders"]:
+        raise Refused(f"{described(entry)} is held by nobody")
+    holders = " and ".join(map(who, entry["holders"]))
+    if entry.get("kept"):
+        raise Refused(f"{described(entry)} is kept by {holders}, whose threads take turns with it: --session takes it")
     if not arguments.force:
-        raise Refused(f"{described(known)} is held by {holders}; --force takes it away")
-    order = ("release", known["namespace"], known["name"], known["fence"])
-    return _take(settings, arguments, answer["asked"], f"{described(known)} from {holders}", known["holders"], *order)
+        raise Refused(f"{described(entry)} is held by {holders}; --force takes it away")
+    order = ("release", entry["namespace"], entry["name"], entry["fence"])
+    return _take(settings, arguments, answer["asked"], f"{described(entry)} from {holders}", entry["holders"], *order)
 
 
 def _end(settings: Settings, arguments: argparse.Namespace) -> int:
@@ -72,10 +72,10 @@ def _take(
     settings: Settings, arguments: argparse.Namespace, server: str, what: str, parties: list[Any], *order: Any
 ) -> int:
     """Sends the order, and prints what was taken."""
-    if not have_done(settings, server, "done", *order, signature()):
+    if not send_order(settings, server, "done", *order, signature()):
         raise Refused(f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})")
     if arguments.json:
         print_json({"taken_from": parties[0]} | ({"also_from": parties[1:]} if parties[1:] else {}))
     else:
-        say(harmless(f"took {what}"))
+        say(escaped(f"took {what}"))
     return 0

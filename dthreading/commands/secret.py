@@ -16,7 +16,7 @@ __all__ = ["add_parser"]
 
 
 def add_parser(commands: Any) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     making = commands.add_parser("secret", help="make the file that all replicas and clients of a group share")
     where = "default: where this user's own is looked for"
     making.add_argument("file", nargs="?", default="", metavar="FILE", help=where)

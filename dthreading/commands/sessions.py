@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dthreading.commands.printing import complain, lasting, print_json, print_table, say
+from dthreading.commands.printing import duration_of, print_error, print_json, print_table, say
 from dthreading.commands.questions import best_answer, settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
@@ -18,7 +18,7 @@ COLUMNS: Final = ("session", "program", "namespace", "here", "lease", "holds", "
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     listing = commands.add_parser("sessions", parents=[common], help=ABOUT, description=ABOUT)
     listing.set_defaults(run=_run)
 
@@ -32,7 +32,7 @@ def _run(arguments: argparse.Namespace) -> int:
     else:
         say("no sessions: no program uses the group")
     if answer.get("sessions", 0) > len(sessions) == OBJECTS_LISTED_MAX:
-        complain(f"{OBJECTS_LISTED_MAX} sessions of {answer['sessions']} are listed, the oldest")
+        print_error(f"{OBJECTS_LISTED_MAX} sessions of {answer['sessions']} are listed, the oldest")
     return 0
 
 
@@ -44,7 +44,7 @@ def _row(session: dict[str, Any]) -> tuple[str, ...]:
         str(session["session"]),
         session["label"] or "?",
         session["namespace"],
-        lasting(session).removeprefix("for ") or "-",
+        duration_of(session).removeprefix("for ") or "-",
         lease,
         _some(session["holds"]),
         _some(session["waits"]),

@@ -7,8 +7,8 @@ import argparse
 import time
 from typing import Any, Final
 
-from dthreading.commands.diagnosis import crowded, ids_of, is_stray, worries
-from dthreading.commands.printing import complain, harmless, print_json, print_table, say
+from dthreading.commands.diagnosis import ids_of, is_stray, worries, zone_warning
+from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.questions import ask_all, settings_of
 from dthreading.connection import resolve
 
@@ -21,36 +21,36 @@ STATUS_COLUMNS: Final = (
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     replicas = commands.add_parser("status", parents=[common], help="the replicas, one a line")
     replicas.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Print what each replica says of itself; 1 when somebody should look, which a sentence says then."""
+    """Prints each replica's status, then the problems. Exit code 1 if there are any."""
     settings = settings_of(arguments)
-    answers = _compared(ask_all(settings))
+    answers = _with_lag(ask_all(settings))
     troubles = list(worries(answers, tuple(resolve.each(settings.servers)), time.time()))
     if arguments.json:
         print_json({"replicas": answers, "worries": troubles})
         return 1 if troubles else 0
-    columns = STATUS_COLUMNS + _rare_columns(answers)
+    columns = STATUS_COLUMNS + _optional_columns(answers)
     ids = ids_of(answers)
     print_table(columns, (_status_row(answer, columns, ids) for answer in answers))
-    keepers = [answer for answer in answers if answer.get("role") == "leader" and "database" in answer]
-    for answer in keepers:
+    database_leaders = [answer for answer in answers if answer.get("role") == "leader" and "database" in answer]
+    for answer in database_leaders:
         waits = "wait for a standby" if answer["database_synchronous"] else "wait for no standby"
-        say(harmless(f"the log is in the database {answer['database']}, whose commits {waits}"))
+        say(escaped(f"the log is in the database {answer['database']}, whose commits {waits}"))
     for trouble in troubles:
-        complain(trouble)
-    if why := crowded(answers):
-        complain(why)
+        print_error(trouble)
+    if why := zone_warning(answers):
+        print_error(why)
     for forced in dict.fromkeys(answer["forced"] for answer in answers if answer.get("forced")):
-        complain(harmless(f"within the last hour, {forced}"))
+        print_error(escaped(f"within the last hour, {forced}"))
     return 1 if troubles else 0
 
 
-def _rare_columns(answers: list[dict[str, Any]]) -> tuple[str, ...]:
+def _optional_columns(answers: list[dict[str, Any]]) -> tuple[str, ...]:
     """Optional columns: zones if any are named, and versions if they differ, as in an upgrade."""
     zones = ("zone",) if any(answer.get("zone") for answer in answers) else ()
     versions = {_version(answer) for answer in answers if "error" not in answer}
@@ -61,7 +61,7 @@ def _version(answer: dict[str, Any]) -> str:
     return str(answer.get("version", "0.1.0"))  # which reports no version
 
 
-def _compared(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _with_lag(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Adds to each answer how many entries it is behind the most advanced replica of its group."""
     newest: dict[str, int] = {}
     for answer in answers:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A command that may run only while this process allows it: its start, its signals, and how it is stopped.
+"""Runs the child process of `dthreading lock`: forwards signals, and stops it when the lock is lost.
 
 It stays in our process group, so a terminal, Ctrl-Z and pipes work as they would without us.
 """
@@ -20,10 +20,10 @@ from dthreading.wire import processes
 
 __all__ = ["Supervisor"]
 
-PASSED_ON: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 
-LOOK_S: Final = 0.05
-"""How often to check whether the command may go on, or has ended after being stopped."""
+POLL_S: Final = 0.05
+"""How often to check whether the command may continue, or has exited after SIGTERM."""
 
 
 class Supervisor:
@@ -43,27 +43,27 @@ class Supervisor:
         """Whether SIGINT has come."""
 
     def __enter__(self) -> Self:
-        watched, self._to_guard = os.pipe()
-        self._guard = os.fork()
-        if not self._guard:
+        watched, self._to_watchdog = os.pipe()
+        self._watchdog = os.fork()
+        if not self._watchdog:
             try:
-                os.close(self._to_guard)
-                self._stand_guard(watched)
+                os.close(self._to_watchdog)
+                self._run_watchdog(watched)
             finally:
                 os._exit(0)
-        self._watched = watched  # kept, so that a guard that has gone breaks no pipe
-        for number in PASSED_ON:
+        self._watched = watched  # kept, so that a dead watchdog causes no SIGPIPE
+        for number in FORWARDED:
             if signal.getsignal(number) is not signal.SIG_IGN:  # as by nohup, which is meant for the command, too
-                signal.signal(number, self._heard)
+                signal.signal(number, self._on_signal)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._dismiss_guard()
-        os.close(self._to_guard)
+        self._kill_watchdog()
+        os.close(self._to_watchdog)
         os.close(self._watched)
 
-    def run(self, words: Sequence[str], environment: Mapping[str, str], may_go_on: Callable[[], bool]) -> int:
-        """Runs the command to its end; its status as a shell gives it.
+    def run(self, command: Sequence[str], environment: Mapping[str, str], may_continue: Callable[[], bool]) -> int:
+        """Runs the command until it exits, and returns its status as a shell would.
 
         Raises:
             OSError: it cannot be started.
@@ -72,25 +72,25 @@ class Supervisor:
         self._early = []
         # Descriptors that we were given are the command's; our own are closed at exec.
         process = self._process = subprocess.Popen(  # noqa: S603 - as typed
-            words,
+            command,
             env=environment,
             close_fds=False,
-            # It tells the guard itself, before it runs: we may be killed as soon as it does.
-            preexec_fn=lambda: os.write(self._to_guard, b"%d" % os.getpid()),  # noqa: PLW1509 - which takes no lock
+            # The child sends its pid to the watchdog before exec: we may be killed as soon as it runs.
+            preexec_fn=lambda: os.write(self._to_watchdog, b"%d" % os.getpid()),  # noqa: PLW1509 - which takes no lock
         )
         for number in self._early:
             process.send_signal(number)
         waiting = threading.Thread(target=process.wait, daemon=True)
         waiting.start()
-        while waiting.is_alive() and may_go_on():
-            waiting.join(LOOK_S)
+        while waiting.is_alive() and may_continue():
+            waiting.join(POLL_S)
         if waiting.is_alive():
             self._stop(process.pid)
         waiting.join()
-        self._dismiss_guard()
+        self._kill_watchdog()
         return process.returncode if process.returncode >= 0 else 128 - process.returncode
 
-    def _heard(self, number: int, _: object) -> None:
+    def _on_signal(self, number: int, _: object) -> None:
         self.was_interrupted |= number == signal.SIGINT
         if self._early is None:
             sys.exit(128 + number)  # a clean exit leaves the lock's queue at once
@@ -99,44 +99,44 @@ class Supervisor:
         elif number not in {signal.SIGINT, signal.SIGQUIT} or not _has_terminal():  # which has sent it to both of us
             self._process.send_signal(number)
 
-    def _stand_guard(self, watched: int) -> None:
-        """In a process of its own: stops the command when we are killed, since our lock passes on then."""
-        for number in PASSED_ON:
+    def _run_watchdog(self, watched: int) -> None:
+        """Runs in a forked process: stops the command if we are killed, since our lock passes on then."""
+        for number in FORWARDED:
             signal.signal(number, signal.SIG_IGN)
         with os.fdopen(watched, "rb") as pipe:
             if pid := pipe.read():
                 self._stop(int(pid))
 
-    def _dismiss_guard(self) -> None:
-        if guard := self._guard:
-            self._guard = 0
+    def _kill_watchdog(self) -> None:
+        if watchdog := self._watchdog:
+            self._watchdog = 0
             with contextlib.suppress(ProcessLookupError, ChildProcessError):
-                os.kill(guard, signal.SIGKILL)
-                os.waitpid(guard, 0)
+                os.kill(watchdog, signal.SIGKILL)
+                os.waitpid(watchdog, 0)
 
     def _stop(self, pid: int) -> None:
-        """Stops the command and all its descendants: a shell that is ended leaves its children running."""
+        """Stops the command and all its descendants: a killed shell leaves its children running."""
         if self._grace_s is None:
             return
         deadline = time.monotonic() + self._grace_s
-        family = _family({pid})
-        _send(family, signal.SIGTERM)
-        _send(family, signal.SIGCONT)
-        while (family := _family(family)) and time.monotonic() < deadline:
-            time.sleep(LOOK_S)
-        _send(family, signal.SIGKILL)
+        tree = _process_tree({pid})
+        _send(tree, signal.SIGTERM)
+        _send(tree, signal.SIGCONT)
+        while (tree := _process_tree(tree)) and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+        _send(tree, signal.SIGKILL)
 
 
-def _family(pids: set[int]) -> set[int]:
+def _process_tree(pids: set[int]) -> set[int]:
     """Those of them that still run, and their descendants where the system shows them in /proc."""
     if processes.find(os.getpid()) is None:
         return _send(pids, 0)
     listed = (processes.find(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
     parents = {process.pid: process.parent for process in listed if process is not None}
-    family = pids & parents.keys()
-    while children := {pid for pid, parent in parents.items() if parent in family} - family:
-        family |= children
-    return family
+    tree = pids & parents.keys()
+    while children := {pid for pid, parent in parents.items() if parent in tree} - tree:
+        tree |= children
+    return tree
 
 
 def _send(pids: set[int], number: int) -> set[int]:

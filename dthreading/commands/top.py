@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading top`: what the page shows, live in a terminal. Where the output is no terminal, once."""
+"""`dthreading top`: the page's overview, live in a terminal; printed once if the output is not a terminal."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.commands.failures import Failed
 from dthreading.commands.lookup import add_projects, described, place_of
-from dthreading.commands.printing import cut, harmless, lasting, print_json, say, table_of, who
-from dthreading.commands.questions import ask_one, failure, settings_of, showing
+from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
+from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
 from dthreading.wire.deadlocks import in_words
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ __all__ = ["add_parser"]
 
 ABOUT: Final = "who holds, who waits and how the group fares, live; q ends it"
 
-AGAIN_S: Final = 1.0
+POLL_S: Final = 1.0
 
 EVENTS_SHOWN: Final = 5
 """The most events on a live screen, whose other lines are for the objects."""
@@ -37,21 +37,19 @@ EVENTS_SHOWN: Final = 5
 PLAIN, BOLD, FAINT, RED, YELLOW = "0", "1", "2", "1;31", "33"
 
 Line = tuple[str, str]
-"""A style, and text that is harmless."""
+"""A style, and escaped text."""
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     watching = commands.add_parser("top", parents=[common], help=ABOUT, description=ABOUT)
     watching.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
     watching.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    overviews = _overviews(settings_of(arguments), arguments.name)
-    overview = next(overviews)
-    if isinstance(overview, str):
-        raise Failed(overview)
+    overviews = _Overviews(settings_of(arguments), arguments.name)
+    overview = overviews.fetch()
     if arguments.json:
         print_json(overview)
     elif sys.stdout is None or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
@@ -60,31 +58,35 @@ def _run(arguments: argparse.Namespace) -> int:
         with contextlib.suppress(KeyboardInterrupt), _screen() as is_ended:
             _draw(_lines_of(overview, EVENTS_SHOWN))
             while not is_ended():
-                latest = next(overviews)
-                overview = overview if isinstance(latest, str) else latest
-                trouble = [(RED, harmless(f"This is what was last known. {latest}"))] if isinstance(latest, str) else []
+                trouble = []
+                try:
+                    overview = overviews.fetch()
+                except Failed as error:
+                    trouble = [(RED, escaped(f"This is what was last known. {error}"))]
                 _draw([*trouble, *_lines_of(overview, EVENTS_SHOWN)])
     return 0
 
 
-def _overviews(settings: Settings, part: str) -> Iterator[dict[str, Any] | str]:
-    """Successive overviews, from one replica for as long as it answers; or why there is none."""
-    while True:
-        try:
-            server = showing(settings)[0]["asked"]
-        except Failed as error:
-            yield str(error)
-            continue
-        while not isinstance(answer := ask_one(settings, server, "overview", part), str):
-            overview = json.loads(answer)
-            add_projects(settings, overview["objects"])
-            yield overview
-        yield failure(server, answer)
+class _Overviews:
+    """Fetches overviews, from one replica for as long as it answers."""
+
+    def __init__(self, settings: Settings, part: str) -> None:
+        self._settings = settings
+        self._part = part
+        self._server = ""
+
+    def fetch(self) -> Any:
+        server = self._server or replicas_with_overview(self._settings)[0]["asked"]
+        self._server = ""  # if it fails, the next call chooses again
+        overview = json.loads(ask_one(self._settings, server, "overview", self._part))
+        self._server = server
+        add_projects(self._settings, overview["objects"])
+        return overview
 
 
 @contextlib.contextmanager
 def _screen() -> Iterator[Callable[[], bool]]:
-    """A screen of our own, and a function that waits a moment and says whether q was pressed."""
+    """Switches to the alternate screen. Yields a function that waits a moment and returns whether q was pressed."""
     with contextlib.ExitStack() as stack:
         has_keys = sys.platform != "win32" and sys.stdin is not None and sys.stdin.isatty()
         if has_keys:
@@ -96,9 +98,9 @@ def _screen() -> Iterator[Callable[[], bool]]:
 
         def is_ended() -> bool:
             if not has_keys:
-                time.sleep(AGAIN_S)
+                time.sleep(POLL_S)
                 return False
-            return bool(select.select([sys.stdin], [], [], AGAIN_S)[0]) and os.read(0, 1) in {b"q", b"Q", b""}
+            return bool(select.select([sys.stdin], [], [], POLL_S)[0]) and os.read(0, 1) in {b"q", b"Q", b""}
 
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         stack.callback(_write, "\x1b[?25h\x1b[?1049l")
@@ -131,9 +133,9 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     for silent in overview["endangered"]:
         has = f"; it holds {', '.join(silent['holds'])}" if silent["holds"] else ""
         lines.append((YELLOW, f"{silent['label']} is silent: its lease ends in {silent['lease_left_s']:.0f} s{has}"))
-    for known in overview["objects"]:
-        lines += _stuck(known) if known["is_stuck"] else ()
-    lines = [(style, harmless(text)) for style, text in lines]
+    for entry in overview["objects"]:
+        lines += _stuck(entry) if entry["is_stuck"] else ()
+    lines = [(style, escaped(text)) for style, text in lines]
     members = [
         (str(one["replica"]), one["address"], one["role"], str(one["behind"]).replace("None", "-"), one["zone"] or "-")
         for one in overview["members"]
@@ -142,15 +144,15 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     events = [(_clock(event["at"]), event["text"]) for event in overview["events"][:events_max]]
     lines += _table(("time", "within the last hour"), events)
     columns = ("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace")
-    return lines + _table(columns, [_row(known) for known in overview["objects"]])
+    return lines + _table(columns, [_row(entry) for entry in overview["objects"]])
 
 
-def _stuck(known: dict[str, Any]) -> Iterator[Line]:
-    count = known["waiting"]
+def _stuck(entry: dict[str, Any]) -> Iterator[Line]:
+    count, since = entry["waiting"], duration_of(entry["waiters"][0])
     yield PLAIN, ""
-    yield BOLD, f"{count} {'waits' if count == 1 else 'wait'} for {described(known)}, {lasting(known['waiters'][0])}"
-    for each in (known, *known["chain"]):
-        waits = "" if each is known else f"which waits for {described(each)}, "
+    yield BOLD, f"{count} {'waits' if count == 1 else 'wait'} for {described(entry)}, {since}"
+    for each in (entry, *entry["chain"]):
+        waits = "" if each is entry else f"which waits for {described(each)}, "
         holder = next(iter(each["holders"]), None)
         more = f" and {len(each['holders']) - 1} more" if each["holders"][1:] else ""
         yield PLAIN, f"  {waits}held by {who(holder) if holder else 'nobody'}{more}"
@@ -158,18 +160,18 @@ def _stuck(known: dict[str, Any]) -> Iterator[Line]:
             yield YELLOW, f"    at {holder['line']}"
 
 
-def _row(known: dict[str, Any]) -> tuple[str, ...]:
-    holder, first = ((known[parties] or [{}])[0] for parties in ("holders", "waiters"))
-    more = f" and {len(known['holders']) - 1} more" if known["holders"][1:] else ""
+def _row(entry: dict[str, Any]) -> tuple[str, ...]:
+    holder, first = ((entry[parties] or [{}])[0] for parties in ("holders", "waiters"))
+    more = f" and {len(entry['holders']) - 1} more" if entry["holders"][1:] else ""
     return (
-        str(known["waiting"] or "-"),
-        lasting(first).removeprefix("for ") or "-",
-        known["kind"],
-        known["name"],
-        "broken" if known["fault"] else ("kept by " if known["is_kept"] else "") + holder.get("label", "-") + more,
-        lasting(holder).removeprefix("for ") or "-",
+        str(entry["waiting"] or "-"),
+        duration_of(first).removeprefix("for ") or "-",
+        entry["kind"],
+        entry["name"],
+        "broken" if entry["fault"] else ("kept by " if entry["is_kept"] else "") + holder.get("label", "-") + more,
+        duration_of(holder).removeprefix("for ") or "-",
         holder.get("line", "").replace("\\", "/").rpartition("/")[2] or "-",
-        place_of(known),
+        place_of(entry),
     )
 
 

@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import Refused
 from dthreading.commands.lookup import described
-from dthreading.commands.printing import complain, harmless, print_json, say
-from dthreading.commands.questions import failure, why_not
+from dthreading.commands.printing import escaped, print_error, print_json, say
+from dthreading.commands.questions import NoAnswer
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 
@@ -31,56 +31,56 @@ __all__ = ["RECORDED_S", "record"]
 
 RECORDED_S: Final = 10.0
 
-TAKE_S: Final = 0.25
+POLL_S: Final = 0.25
 """The interval of fetching: the replica buffers about one second of the busiest lock."""
 
 _PROCESS: Final = {"pid": 1}
 
 
-def record(settings: Settings, replica: dict[str, Any], known: dict[str, Any], arguments: argparse.Namespace) -> None:
+def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], arguments: argparse.Namespace) -> None:
     """Records that object and writes the file, even if the replica is lost midway."""
     seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
     if not replica.get("shows"):
         raise Refused(f"{server} has an older dthreading, which records nothing")
     trace: _Trace | None = None
-    trouble = ""
+    trouble: NoAnswer | None = None
 
     def follow(ask: Callable[..., Any]) -> None:
         nonlocal trace
         ends_s = time.monotonic() + seconds
-        first = ask("trace", known["namespace"], known["name"])
+        first = ask("trace", entry["namespace"], entry["name"])
         if "refused" in first:
             raise Refused(first["refused"])
         try:
             file = Path(arguments.trace).open("w", encoding="utf-8")  # noqa: SIM115 - the trace closes it
         except OSError as error:
             raise ValueError(f"cannot write {arguments.trace!r}: {error.strerror}") from None
-        trace = _Trace(file, described(known), first)
+        trace = _Trace(file, described(entry), first)
         # Ctrl-C only brings the end forward: the last changes are still taken, and no event is cut in two.
         interrupts: list[int] = []
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda number, _: interrupts.append(number))
-        complain(f"recording {described(known)} for {seconds:g} s; Ctrl-C ends it sooner")
+        print_error(f"recording {described(entry)} for {seconds:g} s; Ctrl-C ends it sooner")
         is_over = False
         while not is_over:
-            time.sleep(max(0, min(TAKE_S, ends_s - time.monotonic())))
+            time.sleep(max(0, min(POLL_S, ends_s - time.monotonic())))
             is_over = bool(interrupts) or time.monotonic() >= ends_s
-            trace.add(ask("trace", known["namespace"], known["name"]))
+            trace.add(ask("trace", entry["namespace"], entry["name"]))
 
     try:
         admin_client.converse(settings, server, follow)
     except (OSError, DThreadingError) as error:
-        trouble = failure(server, why_not(error))
+        trouble = NoAnswer.of(server, error)
     if trace is not None:
         trace.close()
         if arguments.json:
             print_json({"file": arguments.trace, "holds": trace.holds, "waits": trace.waits, "gaps": trace.gaps})
         else:
-            say(harmless(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
+            say(escaped(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
         if trace.gaps:
-            complain("More has happened than was taken in time: the trace has marks where something is missing")
+            print_error("More has happened than was taken in time: the trace has marks where something is missing")
     if trouble:
-        raise Failed(trouble)
+        raise trouble
 
 
 class _Trace:
@@ -97,9 +97,9 @@ class _Trace:
     def __init__(self, file: TextIO, title: str, first: dict[str, Any]) -> None:
         self._file = file
         self._open: dict[int, tuple[dict[str, Any], int]] = {}
-        """By their numbers, the spans that go on, each with its row."""
+        """The open spans by number, each with its row."""
         self._free: dict[bool, list[int]] = {False: [], True: []}
-        """The rows in which nothing goes on: of holds, and of waits."""
+        """The rows without an open span: those for holds (False), and those for waits (True)."""
         self._rows = self._waiting = self._now_us = 0
         self.holds = self.waits = self.gaps = 0
         for change in first["changes"]:
@@ -127,7 +127,7 @@ class _Trace:
         self._now_us = answer["now_us"] - self._zero_us
 
     def close(self) -> None:
-        """What still goes on ends with the recording."""
+        """Ends the open spans, and closes the file."""
         with self._file:
             self._count(0)
             for span in list(self._open):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading up`: its words. The work is done by the server's package, which knows what a replica needs."""
+"""`dthreading up`: parses its arguments, and hands over to `replicas.installing.remote`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ VERBS: Final = {
 
 
 def add_parser(commands: Any) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     about = "set up and start a group on other hosts, over ssh; given again, it changes only what differs"
     up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs hosts` says more.")
     up.add_argument("file", metavar="FILE", help="a TOML file with a table for each host")

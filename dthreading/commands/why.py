@@ -6,6 +6,7 @@ holder waits for.
 from __future__ import annotations
 
 import argparse
+import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
@@ -13,8 +14,8 @@ from typing import Any, Final
 from dthreading.commands import trace
 from dthreading.commands.failures import Refused
 from dthreading.commands.lookup import add_name, described, find_one
-from dthreading.commands.printing import harmless, print_json, say, who
-from dthreading.commands.questions import ask_one, settings_of
+from dthreading.commands.printing import escaped, print_json, say, who
+from dthreading.commands.questions import NoAnswer, ask_one, settings_of
 from dthreading.config import Settings
 from dthreading.wire.deadlocks import ShownDeadlock, in_words
 from dthreading.wire.limits import PLACES_SHOWN
@@ -29,7 +30,7 @@ ASKED_MAX: Final = 10
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
-    """Add the command to those of `dthreading`."""
+    """Registers the subcommand."""
     asking = commands.add_parser("why", parents=[common], help=ABOUT, description=ABOUT)
     add_name(asking)
     picture = "record who holds and who waits, and write it there, as Perfetto and Chrome's tracing open it"
@@ -43,14 +44,15 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if arguments.seconds is not None and (arguments.trace is None or not arguments.seconds >= 0):
         raise Refused("--for takes the seconds for which --trace FILE records")
-    answer, known = find_one(settings, arguments)
+    answer, entry = find_one(settings, arguments)
     if arguments.trace is not None:
-        trace.record(settings, answer, known, arguments)
+        trace.record(settings, answer, entry, arguments)
         return 0
-    _locate(settings, answer, known)
-    everything = ask_one(settings, answer["asked"], "locks", "")
-    chain = list(chain_of(known, [] if isinstance(everything, str) else everything))
-    places = {(each["namespace"], each["name"]) for each in (known, *chain)}
+    _add_stacks(settings, answer, entry)
+    chain = []
+    with contextlib.suppress(NoAnswer):
+        chain = list(chain_of(entry, ask_one(settings, answer["asked"], "locks", "")))
+    places = {(each["namespace"], each["name"]) for each in (entry, *chain)}
     deadlocks = [
         deadlock
         for deadlock in answer.get("deadlocks", ())
@@ -58,62 +60,63 @@ def _run(arguments: argparse.Namespace) -> int:
     ]
     if arguments.json:
         waits_for = [{key: each[key] for key in ("kind", "namespace", "name", "holders")} for each in chain]
-        print_json({"asked": answer["asked"], "object": known, "holder_waits_for": waits_for, "deadlocks": deadlocks})
+        print_json({"asked": answer["asked"], "object": entry, "holder_waits_for": waits_for, "deadlocks": deadlocks})
     else:
-        for line in _told(known, chain, deadlocks):
-            say(harmless(line))
+        for line in _lines(entry, chain, deadlocks):
+            say(escaped(line))
     return 0
 
 
-def _locate(settings: Settings, answer: dict[str, Any], known: dict[str, Any]) -> None:
+def _add_stacks(settings: Settings, answer: dict[str, Any], entry: dict[str, Any]) -> None:
     """Adds their stacks to holders and waiters, as `places`. Only the replica that a program is connected to can ask
     it, so each is tried.
     """
-    known["holders"] = holders_of(known)
-    parties = [party for party in (*known["holders"], *known["waiters"]) if party.get("thread")][:ASKED_MAX]
+    entry["holders"] = holders_of(entry)
+    parties = [party for party in (*entry["holders"], *entry["waiters"]) if party.get("thread")][:ASKED_MAX]
     servers = [answer["asked"], *(server for server in answer["servers"] if server != answer["address"])]
 
     def ask(party: dict[str, Any]) -> None:
         for server in servers:
-            places = ask_one(settings, server, "where", party["session"], party["thread"])
-            if isinstance(places, tuple | list):
-                party["places"] = list(places[0]) if places else []
-                return
+            with contextlib.suppress(NoAnswer):
+                places = ask_one(settings, server, "where", party["session"], party["thread"])
+                if isinstance(places, tuple | list):
+                    party["places"] = list(places[0]) if places else []
+                    return
 
     if parties:
         with ThreadPoolExecutor(len(parties)) as pool:
             list(pool.map(ask, parties))
 
 
-def _told(known: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[ShownDeadlock]) -> Iterator[str]:
-    if known["fault"]:
-        yield f"{described(known)} is broken: {known['fault']}"
-    elif running := known.get("running"):
-        yield f"{described(known)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
-    elif not known["holders"]:
-        yield f"{described(known)} is held by nobody"
-    if known.get("trouble"):
-        yield f"  What it does by itself has failed: {known['trouble']}"
-    for holder in known["holders"]:
-        yield f"{described(known)} is {'kept' if known.get('kept') else 'held'} by {who(holder)}"
-        yield from _standing(holder)
+def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[ShownDeadlock]) -> Iterator[str]:
+    if entry["fault"]:
+        yield f"{described(entry)} is broken: {entry['fault']}"
+    elif running := entry.get("running"):
+        yield f"{described(entry)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
+    elif not entry["holders"]:
+        yield f"{described(entry)} is held by nobody"
+    if entry.get("trouble"):
+        yield f"  What it does by itself has failed: {entry['trouble']}"
+    for holder in entry["holders"]:
+        yield f"{described(entry)} is {'kept' if entry.get('kept') else 'held'} by {who(holder)}"
+        yield from _stack_lines(holder)
     for each in chain:
         yield f"  which waits for {described(each)}, held by {' and '.join(map(who, each['holders'])) or 'nobody'}"
-    places = [(each["namespace"], each["name"]) for each in (known, *chain)]
+    places = [(each["namespace"], each["name"]) for each in (entry, *chain)]
     if not deadlocks and len(set(places)) < len(places):
         yield "  That is a circle: a deadlock, unless a timeout or another thread ends it"
     for deadlock in deadlocks:
         head, *waits = in_words(deadlock)
         yield f"  That is a deadlock: {head}"
         yield from (f"    {line}" for line in waits)
-    for number, waiter in enumerate(known["waiters"], 1):
+    for number, waiter in enumerate(entry["waiters"], 1):
         yield f"{number}. {who(waiter)}"
-        yield from _standing(waiter)
-    if (more := known["waiting"] - len(known["waiters"])) > 0:
+        yield from _stack_lines(waiter)
+    if (more := entry["waiting"] - len(entry["waiters"])) > 0:
         yield f"... and {more} more wait"
 
 
-def _standing(party: dict[str, Any]) -> Iterator[str]:
+def _stack_lines(party: dict[str, Any]) -> Iterator[str]:
     if places := party.get("places"):
         yield f"  at {', called from '.join(places[:PLACES_SHOWN])}"
     elif places is not None:

@@ -18,25 +18,25 @@ _COMMON_KEYS: Final = frozenset(
 def by_urgency(objects: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     """Most waiters first, then held objects, then the oldest wait or hold: the likeliest causes of a stall."""
 
-    def urgency(known: dict[str, Any]) -> tuple[int, bool, float]:
-        first = (known["waiters"] or known["holders"] or [{}])[0]
-        return -known["waiting"], not known["holders"], -first.get("for_s", 0)
+    def urgency(entry: dict[str, Any]) -> tuple[int, bool, float]:
+        first = (entry["waiters"] or entry["holders"] or [{}])[0]
+        return -entry["waiting"], not entry["holders"], -first.get("for_s", 0)
 
     return sorted(objects, key=urgency)
 
 
-def state_of(known: dict[str, Any]) -> str:
+def state_of(entry: dict[str, Any]) -> str:
     """The fields that are specific to the object's kind, as text."""
-    return " ".join(f"{key}={value}" for key, value in known.items() if key not in _COMMON_KEYS)
+    return " ".join(f"{key}={value}" for key, value in entry.items() if key not in _COMMON_KEYS)
 
 
-def holders_of(known: dict[str, Any]) -> list[dict[str, Any]]:
+def holders_of(entry: dict[str, Any]) -> list[dict[str, Any]]:
     """Copies of the object's holders, with the thread added where the object names one, as a lock does."""
-    return [({"thread": known["thread"]} if known.get("thread") else {}) | holder for holder in known["holders"]]
+    return [({"thread": entry["thread"]} if entry.get("thread") else {}) | holder for holder in entry["holders"]]
 
 
-def chain_of(known: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """The object that the holder of `known` waits for, then what that one's holder waits for, and so on. If the last
+def chain_of(entry: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """The object that the holder of `entry` waits for, then what that one's holder waits for, and so on. If the last
     one repeats an earlier one, the chain is a deadlock.
     """
     waits = {
@@ -46,11 +46,11 @@ def chain_of(known: dict[str, Any], everything: Sequence[dict[str, Any]]) -> Ite
         if waiter["thread"]
     }
     seen = []
-    while known["holders"] and (place := (known["namespace"], known["name"])) not in seen:
+    while entry["holders"] and (place := (entry["namespace"], entry["name"])) not in seen:
         seen.append(place)
-        holder = holders_of(known)[0]
+        holder = holders_of(entry)[0]
         following = waits.get((holder["session"], holder.get("thread")))
         if following is None:
             return
         yield following
-        known = following
+        entry = following

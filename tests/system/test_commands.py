@@ -21,7 +21,7 @@ import pytest
 
 from dthreading import config
 from dthreading.commands import status
-from dthreading.commands.diagnosis import crowded
+from dthreading.commands.diagnosis import zone_warning
 from tests.server.cluster import ROOT, Cluster, Node
 from tests.system.programs import PATIENCE_S, Group, Programs
 
@@ -274,7 +274,7 @@ def test_a_majority_in_one_zone_is_warned_of() -> None:
 
 def test_which_places_are_too_close() -> None:
     def said(*zones: str) -> str:
-        return crowded([{"member": True, "zone": zone} for zone in zones] + [{"member": False, "zone": "b"}])
+        return zone_warning([{"member": True, "zone": zone} for zone in zones] + [{"member": False, "zone": "b"}])
 
     assert said("a", "a", "b").startswith("2 of the 3 members are in the zone 'a'")
     assert said("a", "a", "") != ""
