@@ -39,6 +39,12 @@ def test_what_stands_above_holds_for_hosts_that_do_not_say_otherwise(tmp_path: P
     assert (plan.replicas, plan.secret_file) == (1, tmp_path / "s")
 
 
+def test_every_port_of_a_replica_is_among_those_that_are_checked(tmp_path: Path) -> None:
+    """A port that is taken is then refused before any host is changed."""
+    (host,) = plan_of(f'{ONE}metrics = "10.0.0.1:9450"\npage = "10.0.0.1:8450"', tmp_path).hosts
+    assert {address.port for address in host.ports} == {7450, 9450, 8450}
+
+
 @pytest.mark.parametrize(
     ("written", "meant"),
     [("10.0.0.1:1", "10.0.0.1:1"), ("fd00::1", "[fd00::1]:7450"), ("[fd00::1]", "[fd00::1]:7450")],

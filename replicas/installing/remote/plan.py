@@ -142,7 +142,7 @@ def _entry(name: str, values: dict[str, Any]) -> Entry:
     options = {"listen": str(address), "advertise": str(address)}
     options |= {key: value for key, value in values.items() if key in OF_REPLICA}
     chosen = parsed(options)
-    ports = (Address.parse(options["listen"]), chosen.metrics, chosen.names and chosen.names.listen)
+    ports = (Address.parse(options["listen"]), chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
     python = values.get("python", "")
     return Entry(name, ssh, str(address), python, folder, values["environment"], options, tuple(filter(None, ports)))
 
