@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From an installed package to a service of systemd's, and back: `dthreading-server install` and `uninstall`."""
+"""`dthreading-server install` and `uninstall`: a replica as a systemd service."""

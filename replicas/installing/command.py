@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading-server install` and `uninstall`: from what was typed, and what this host has, to steps.
+"""`dthreading-server install` and `uninstall`: turns the arguments and this host's state into steps, and runs them.
 
-All that can be refused is refused before the first step.
+All checks come before the first step.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import joining_anew
 from replicas.installing import systemd_service
-from replicas.installing.steps import Step, StepFailed, perform, this_host
+from replicas.installing.steps import Step, StepFailed, perform, run_locally
 from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, Service
 from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["run"]
 
-HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
-"""What the unit keeps the service from seeing."""
+HIDDEN_FOLDERS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
+"""The unit's sandbox hides these from the service."""
 
 INSTALL: Final = f"""Make a replica a service that starts with this machine. Its options are those of dthreading-server,
 and are added to {CONFIG}. The group's secret is copied from --secret-file (which may be /dev/stdin); the
@@ -42,7 +42,7 @@ UNINSTALL: Final = "Stop the service and remove it. Its data, secret, options an
 
 
 def run(verb: str, words: Sequence[str]) -> None:
-    """Says what it will do, and does it.
+    """Prints the steps, and performs them.
 
     Raises:
         BadOptions: nothing was changed.
@@ -62,7 +62,7 @@ def run(verb: str, words: Sequence[str]) -> None:
     if os.geteuid() != 0 and not arguments.dry_run:
         raise BadOptions(f"{verb} takes root; --dry-run says what it would do")
     try:
-        steps, then = _install(others, root) if verb == "install" else _uninstall(root, purge=arguments.purge)
+        steps, closing = _install(others, root) if verb == "install" else _uninstall(root, purge=arguments.purge)
     except OSError as error:
         raise BadOptions(f"{error.filename}: {error.strerror}") from None
     for number, step in enumerate(steps, 1):
@@ -72,10 +72,10 @@ def run(verb: str, words: Sequence[str]) -> None:
     if not root:
         _check_host(verb)
     try:
-        perform(steps, this_host)
+        perform(steps, run_locally)
     except StepFailed as error:
         raise CannotGoOn(ExitCode.FAILED, f"{error}\nThe steps before it are done; it can be given again") from None
-    print(then)
+    print(closing)
 
 
 def _check_host(verb: str) -> None:
@@ -90,7 +90,7 @@ def _check_host(verb: str) -> None:
 
 
 def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
-    """The steps, and what is said after them."""
+    """The steps, and the message to print after them."""
     typed = {key: value for key, value in vars(option_table.parser().parse_args(words)).items() if value is not None}
     source, backup = typed.pop("secret_file", None), typed.pop("restore", "")
     present = option_table.read_file(root + CONFIG) if Path(root + CONFIG).exists() else {}
@@ -105,10 +105,10 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
     if backup and "database" in values:
         raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
-    chosen = systemd_service.parsed(values)
-    _check(chosen, values, root)
-    secret = _secret(source, chosen, Path(root + SECRET)) if "secret_file" in values else None
-    places = (chosen.listen, chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
+    parsed = systemd_service.parsed(values)
+    _check(parsed, values, root)
+    secret = _secret_to_write(source, parsed, Path(root + SECRET)) if "secret_file" in values else None
+    places = (parsed.listen, parsed.metrics, parsed.page, parsed.names and parsed.names.listen)
     wanted = Service(
         _program(),
         options=None if values == present else values,
@@ -117,18 +117,18 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
         has_low_port=any(0 < place.port < 1024 for place in places if place),
         backup=backup and str(Path(backup).absolute()),
     )
-    then = f"The replica at {chosen.address} {'will start with that system' if root else 'runs'}."
-    if secret is not None and source is None and len(chosen.cluster) > 1:
-        then += f" Give the other members a copy of {SECRET}, by --secret-file."
-    servers = ",".join(map(str, chosen.join or chosen.cluster))
-    then += f" To see its group:\n    dthreading status --servers {servers}"
-    return list(systemd_service.install(wanted, root)), then + (
-        f" --secret-file {SECRET}" if "secret_file" in values else ""
-    )
+    closing = f"The replica at {parsed.address} {'will start with that system' if root else 'runs'}."
+    if secret is not None and source is None and len(parsed.cluster) > 1:
+        closing += f" Give the other members a copy of {SECRET}, by --secret-file."
+    servers = ",".join(map(str, parsed.join or parsed.cluster))
+    closing += f" To see its group:\n    dthreading status --servers {servers}"
+    if "secret_file" in values:
+        closing += f" --secret-file {SECRET}"
+    return list(systemd_service.install(wanted, root)), closing
 
 
 def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
-    """What the service's file is to say."""
+    """The options for the service's file: the typed ones over the existing ones."""
     for option in option_table.OPTIONS:
         if option.key in typed and not option.in_file:
             raise BadOptions(f"--{option.name} is no option of a service")
@@ -140,16 +140,16 @@ def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
     return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
 
 
-def _check(chosen: options.Options, values: dict[str, Any], root: str) -> None:
-    """What would keep the service from starting, or do harm."""
+def _check(parsed: options.Options, values: dict[str, Any], root: str) -> None:
+    """Refuses options that would keep the service from starting, or do harm."""
     for key in options.PATHS:
         if key in values and (_is_hidden(values[key]) or not values[key].isprintable() or {*"\\'*?["} & {*values[key]}):
             raise BadOptions(f"--{key.replace('_', '-')} {values[key]!r} is a place that the service cannot have")
-    if chosen.listen.path and not chosen.listen.path.startswith(f"{chosen.data_dir}/"):
-        raise BadOptions(f"the service cannot make the socket {chosen.listen.path}: let it listen at HOST:PORT")
-    if not chosen.address.is_local and importlib.util.find_spec("cryptography") is None:
+    if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
+        raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
+    if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
         raise BadOptions(NEEDED)
-    if chosen.metrics and importlib.util.find_spec("prometheus_client") is None:
+    if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
         raise BadOptions("--metrics needs more packages: pip install 'dthreading[metrics]'")
     data = Path(root + values.get("data_dir", DATA))
     if data != Path(root + DATA) and data.exists():
@@ -158,14 +158,14 @@ def _check(chosen: options.Options, values: dict[str, Any], root: str) -> None:
             raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
 
 
-def _secret(source: str | None, chosen: options.Options, path: Path) -> bytes | None:
-    """What is to be written there; None: it is there."""
+def _secret_to_write(source: str | None, parsed: options.Options, path: Path) -> bytes | None:
+    """The text for the secret file at `path`; None if the right one is there already."""
     if source is None:
         if path.exists():
             return None
-        # Were each member to make one, none would understand another.
-        if chosen.replica != 1:
-            whose = chosen.join[0] if chosen.join else f"the first member, {chosen.cluster[0]}"
+        # Only the first member generates the secret; all members need the same one.
+        if parsed.replica != 1:
+            whose = parsed.join[0] if parsed.join else f"the first member, {parsed.cluster[0]}"
             raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
         return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
     with Path(source).open("rb") as file:
@@ -196,10 +196,10 @@ def _uninstall(root: str, *, purge: bool) -> tuple[list[Step], str]:
 
 def _program() -> str:
     started = Path(sys.argv[0]).absolute()
-    return str(
-        started if started.name == "dthreading-server" else Path(sysconfig.get_path("scripts"), "dthreading-server")
-    )
+    if started.name == "dthreading-server":
+        return str(started)
+    return str(Path(sysconfig.get_path("scripts"), "dthreading-server"))
 
 
 def _is_hidden(path: str) -> bool:
-    return any(Path(path).is_relative_to(folder) for folder in HIDDEN)
+    return any(Path(path).is_relative_to(folder) for folder in HIDDEN_FOLDERS)

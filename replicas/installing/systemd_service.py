@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica as a service consists of, and the steps that make it and take it back. Looks at no host.
+"""The systemd unit and files of a replica, and the steps that install and remove them. No I/O.
 
-Each step of `install` may be repeated, so what has failed half-way is simply done again.
+Each step of `install` is idempotent, so an installation that failed half-way is simply repeated.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from replicas.installing.steps import Step, write
 __all__ = ["CONFIG", "DATA", "SECRET", "UNIT", "Service", "install", "options_text", "parsed", "uninstall", "user_unit"]
 
 NAME: Final = "dthreading"
-"""Of the unit, its user and his group."""
+"""The name of the unit, its user and that user's group."""
 
 SETTINGS: Final = "/etc/dthreading"
 CONFIG: Final = f"{SETTINGS}/server.toml"
@@ -71,7 +71,7 @@ LockPersonality=yes
 WantedBy=multi-user.target
 """
 
-# A user's own systemd cannot wall a service in, and does not know when the network is there: it tries again.
+# `systemd --user` cannot sandbox a service or wait for the network; it relies on restarts instead.
 _USER_UNIT_TEXT: Final = """\
 # One replica, as `dthreading up` writes it.
 [Unit]
@@ -89,18 +89,18 @@ WantedBy=default.target
 
 
 class Service(NamedTuple):
-    """One replica on one host."""
+    """The settings of one replica's service."""
 
     program: str
-    """Where `dthreading-server` is there."""
+    """The path of `dthreading-server`."""
     options: Mapping[str, Any] | None = None
-    """For its file, by the options' keys; None: the file stays as it is."""
+    """The contents of its options file; None: leave the file as it is."""
     secret: bytes | None = None
-    """The text of its secret file; None: that stays as it is, or there is none."""
+    """The contents of its secret file; None: leave the file as it is, or have none."""
     data: str = DATA
     has_low_port: bool = False
     backup: str = ""
-    """A file there, of which its group is to be made."""
+    """The path of a backup to restore the group from."""
 
     def unit(self) -> str:
         """The text of its unit file."""
@@ -114,19 +114,19 @@ class Service(NamedTuple):
 
 
 def user_unit(program: str, config: str) -> str:
-    """The text of a unit for a user's own systemd."""
+    """The text of a unit for `systemd --user`."""
     return _USER_UNIT_TEXT.format(program=_quoted(program), config=_quoted(config), supervised=_SUPERVISED)
 
 
 def options_text(values: Mapping[str, Any]) -> str:
-    """A replica's file. What JSON writes of texts, numbers and truth is TOML as well."""
+    """The options as TOML. JSON's strings, numbers and booleans are valid TOML."""
     return "".join(
         f"{key.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items()
     )
 
 
 def parsed(values: Mapping[str, Any]) -> options.Options:
-    """What a replica would make of that file.
+    """The options as a replica would parse them.
 
     Raises:
         BadOptions: it would refuse it.
@@ -137,7 +137,7 @@ def parsed(values: Mapping[str, Any]) -> options.Options:
 
 
 def install(service: Service, root: str = "") -> Iterator[Step]:
-    """`root`: a folder that stands for `/`, as of an image. Nothing is started then."""
+    """The steps that install the service. With `root`, a folder that stands for `/`, nothing is started."""
     within = (f"--root={root}",) if root else ()
     if root:
         yield Step("make the folder for the list of users", ("mkdir", "-p", f"{root}/etc"))
@@ -168,7 +168,7 @@ def install(service: Service, root: str = "") -> Iterator[Step]:
 
 
 def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, has_group: bool) -> Iterator[Step]:
-    """`purge`: its data, its secret, its options and its user as well."""
+    """The steps that remove the service; with `purge` also its data, secret, options and user."""
     if has_unit:
         how = f"--root={root}" if root else "--now"
         yield Step("stop it, and let it start no more", ("systemctl", how, "disable", NAME))
@@ -176,7 +176,7 @@ def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, ha
         if not root:
             yield _RELOAD
     if purge:
-        # What is mounted there stays; so does what else lies beside the options, such as certificates.
+        # Mount points stay, and so do other files beside the options, such as certificates.
         yield Step("delete its data", ("sh", "-c", _EMPTY, "sh", root + DATA))
         yield Step("delete the secret and the options", ("rm", "-f", root + SECRET, root + CONFIG))
         within = ("--prefix", root) if root else ()
@@ -192,5 +192,5 @@ _EMPTY: Final = 'test ! -d "$1" || { find "$1/" -xdev -mindepth 1 -delete && { r
 
 
 def _quoted(path: str) -> str:
-    """As systemd reads a word."""
+    """Quotes a path for a unit file."""
     return shlex.quote(path).replace("%", "%%")

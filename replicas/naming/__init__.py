@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's names: what DNS says of its members, served by each replica or kept at Amazon.
+"""DNS records of the group's members, served by each replica or kept in Amazon Route 53.
 
-All of it runs in a process of its own beside the replica (`dns_main.py`), which hears of the members by a pipe. So
-whatever strangers ask of port 53, and however long Amazon takes, no heartbeat waits for it.
+All of it runs in a separate process beside the replica (`dns_main.py`), which gets the membership through a pipe. So
+neither a flood of queries nor a slow Route 53 delays a heartbeat.
 """

@@ -15,16 +15,16 @@ if TYPE_CHECKING:
 
     from replicas.naming.view import Node
 
-__all__ = ["Hosts"]
+__all__ = ["HostResolver"]
 
 LOOK_UP_S: Final = 5.0
-"""How long one look-up may keep the others' records waiting. What comes later counts the next time."""
+"""How long one look-up may delay the other members' records. A slow one is tried again the next time."""
 
 NO_SUCH_NAME: Final = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)})
 
 
-class Hosts:
-    """Remembers what was found last: a name that cannot be looked up for a moment keeps its address."""
+class HostResolver:
+    """Caches the last result: a name that cannot be looked up for a moment keeps its address."""
 
     def __init__(self) -> None:
         self._found: dict[str, tuple[str, ...]] = {}
@@ -32,31 +32,33 @@ class Hosts:
         """Names that resolve only here: from /etc/hosts, or by this machine's search domains."""
 
     def addresses(self, host: str) -> Sequence[str]:
-        """The numeric ones, as far as they are known."""
+        """The host's numeric addresses, as far as they are known."""
         return (host,) if is_numeric(host) else self._found.get(host, ())
 
     async def look_up(self, nodes: Sequence[Node]) -> None:
         """Resolves all nodes that have a host name."""
         named = [node.host for node in nodes if not is_numeric(node.host)]
-        answers = await asyncio.gather(*map(_ask, named), *(_ask(f"{host}.") for host in named))
+        answers = await asyncio.gather(*map(_resolve, named), *(_resolve(f"{host}.") for host in named))
         own = []
-        for host, found, found_by_all in zip(named, answers, answers[len(named) :], strict=False):
-            if found_by_all:
+        for host, found, found_absolute in zip(named, answers, answers[len(named) :], strict=False):
+            if found_absolute:
                 self.private.discard(host)
-            elif found_by_all is not None:
+            elif found_absolute is not None:
                 self.private.add(host)
             # Many systems give a machine's own name an address that it alone can reach (127.0.1.1).
-            far = tuple(one for one in found or () if host == "localhost" or not ipaddress.ip_address(one).is_loopback)
-            if far:
-                self._found[host] = far
+            routable = tuple(
+                one for one in found or () if host == "localhost" or not ipaddress.ip_address(one).is_loopback
+            )
+            if routable:
+                self._found[host] = routable
             elif found:
                 own.append(host)
         others = [address for node in nodes if node.host not in own for address in self.addresses(node.host)]
-        self._found.update(dict.fromkeys(own, _facing(others)))
+        self._found.update(dict.fromkeys(own, _source_address(others)))
 
 
-async def _ask(host: str) -> list[str] | None:
-    """Its addresses; None: nobody could be asked."""
+async def _resolve(host: str) -> list[str] | None:
+    """The host's addresses; None if the resolver failed."""
     try:
         async with asyncio.timeout(LOOK_UP_S):
             found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -67,8 +69,8 @@ async def _ask(host: str) -> list[str] | None:
     return [str(place[0]).partition("%")[0] for *_, place in found]
 
 
-def _facing(others: Sequence[str]) -> tuple[str, ...]:
-    """The address of this machine on the way to others. Nothing is sent: the system looks it up."""
+def _source_address(others: Sequence[str]) -> tuple[str, ...]:
+    """The local address from which this machine reaches the others. Connecting a UDP socket sends nothing."""
     for other in others:
         with socket.socket(socket.AF_INET6 if ":" in other else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process beside a replica that looks after the group's names. The replica starts it, and it ends with the replica.
+"""The DNS process beside a replica. The replica starts it, and it exits with the replica.
 
-It is told of the members on standard input, a line each time, and says on standard output what belongs in the log.
+It reads views of the membership from standard input, one a line, and writes log lines to standard output.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import logging
 import os
 import signal
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import dns.name
 
-from replicas.naming.addresses import Hosts
+from replicas.naming.addresses import HostResolver
 from replicas.naming.name_server import NameServer
 from replicas.naming.responder import Responder
 from replicas.naming.route53_sync import Route53Sync
@@ -31,7 +32,7 @@ __all__ = ["main"]
 
 
 def main(argv: Sequence[str]) -> None:
-    """Look after the names until standard input ends."""
+    """Serves and syncs the records until standard input ends."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--domain", required=True)
     parser.add_argument("--sockets", type=int, nargs=2)
@@ -46,23 +47,23 @@ def main(argv: Sequence[str]) -> None:
 
 
 async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted: str | None) -> None:
-    server = keeping = None
+    server = sync = None
     if sockets is not None:
         udp, tcp = (socket.socket(fileno=number) for number in sockets)
         server = NameServer(udp, tcp, Responder(domain, None))
         await server.start()
     if hosted is not None:
-        keeping = Route53Sync(hosted)
-        kept = asyncio.ensure_future(keeping.run())
-        kept.add_done_callback(asyncio.Task.result)
-    hosts = Hosts()
+        sync = Route53Sync(hosted)
+        task = asyncio.create_task(sync.run())
+        task.add_done_callback(asyncio.Task.result)
+    hosts = HostResolver()
     async for view in _views():
         await hosts.look_up(view.nodes)
         zone = zone_of(domain, view, hosts.addresses, hosts.private)
         if server is not None:
             server.responder = Responder(domain, zone)
-        if keeping is not None:
-            keeping.told(zone, view)
+        if sync is not None:
+            sync.update(zone, view)
 
 
 async def _views() -> AsyncIterator[View]:
@@ -70,15 +71,13 @@ async def _views() -> AsyncIterator[View]:
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     view: View | None = None
-    hearing = asyncio.ensure_future(lines.readline())
     while True:
-        done, _ = await asyncio.wait({hearing}, timeout=TTL_S)
-        if done:
-            line = hearing.result()
+        with contextlib.suppress(TimeoutError):  # a cancelled `readline` leaves a partial line in the buffer
+            async with asyncio.timeout(TTL_S):
+                line = await lines.readline()
             if not line:
                 os._exit(0)  # a thread may be in the middle of a look-up, or wait for Amazon
             view = View.of_line(line)
-            hearing = asyncio.ensure_future(lines.readline())
         if view is not None:
             yield view
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sockets of the name server: packets in, answers out, by UDP and TCP."""
+"""The name server's UDP and TCP sockets."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 __all__ = ["NameServer"]
 
 PACKETS_AT_ONCE: Final = 64
-"""Answered before anything else has its turn."""
+"""How many packets are answered before the event loop runs anything else."""
 
 CONNECTIONS_MAX: Final = 200
 """The most TCP connections at one time. Further clients are turned away, and ask another replica."""
 
 IDLE_S: Final = 10.0
-"""How long a connection may say nothing, or take nothing."""
+"""How long a TCP client may take to send a query and read the answer."""
 
 IP_PKTINFO: Final = 8
-"""Linux's number of it, which `socket` does not have everywhere."""
+"""Its value on Linux; not every version of `socket` has it."""
 
 PACKET_INFO: Final = {
     socket.AF_INET: (socket.IPPROTO_IP, IP_PKTINFO),
@@ -39,7 +39,7 @@ class NameServer:
     Args:
         udp: bound.
         tcp: bound to the same port.
-        responder: knows the answers, until another one is set.
+        responder: makes the answers; replaced when the zone changes.
 
     """
 
@@ -50,25 +50,25 @@ class NameServer:
         self._connections = 0
 
     async def start(self) -> None:
-        """Answer from now on."""
+        """Starts answering."""
         # A machine has several addresses: an answer must come from the one that was asked, which only the system knows.
         self._udp.setsockopt(*PACKET_INFO[socket.AddressFamily(self._udp.family)], 1)
         self._udp.setblocking(False)
-        asyncio.get_running_loop().add_reader(self._udp, self._packets)
-        await asyncio.start_server(self._connected, sock=self._tcp, limit=TCP_BYTES_MAX + 2)
+        asyncio.get_running_loop().add_reader(self._udp, self._answer_udp)
+        await asyncio.start_server(self._answer_tcp, sock=self._tcp, limit=TCP_BYTES_MAX + 2)
 
-    def _packets(self) -> None:
+    def _answer_udp(self) -> None:
         for _ in range(PACKETS_AT_ONCE):
             try:
-                packet, asked, _, asker = self._udp.recvmsg(TCP_BYTES_MAX, 128)
-            except OSError:  # there is none, or an earlier answer found nobody
+                packet, ancillary, _, client = self._udp.recvmsg(TCP_BYTES_MAX, 128)
+            except OSError:  # no more packets, or an ICMP error for an earlier answer
                 return
             answer = self.responder.answer(packet, udp=True)
             if answer is not None:
                 with contextlib.suppress(OSError):  # the client asks again
-                    self._udp.sendmsg([answer], [_from(*about) for about in asked], 0, asker)
+                    self._udp.sendmsg([answer], [_reply_info(*about) for about in ancillary], 0, client)
 
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _answer_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._connections += 1
         try:
             while self._connections <= CONNECTIONS_MAX:
@@ -88,7 +88,7 @@ class NameServer:
             writer.close()
 
 
-def _from(level: int, kind: int, data: Any) -> tuple[int, int, Any]:
+def _reply_info(level: int, kind: int, data: Any) -> tuple[int, int, Any]:
     """Turns a received packet's info into that for its answer, which leaves from the address that was asked."""
     if level == socket.IPPROTO_IP:
         # struct in_pktinfo: the interface, the address to send from, the address that was asked.

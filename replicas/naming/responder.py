@@ -33,8 +33,8 @@ PLAIN_BYTES_MAX: Final = 512
 
 TCP_BYTES_MAX: Final = 65535
 
-REMEMBERED_MAX: Final = 4096
-"""Answers that are kept, half a kilobyte each. Names that strangers make up push each other out."""
+CACHED_MAX: Final = 4096
+"""How many answers are cached, half a kilobyte each. A full cache is cleared."""
 
 DEPTH_MAX: Final = 8
 """The most labels below the domain in a name that is parsed. Ours have two at most, and a name of a hundred labels
@@ -57,17 +57,17 @@ class Responder:
 
     Args:
         domain: its name.
-        zone: what is known there; None while this replica does not know the group.
+        zone: its records; None while this replica does not know the group.
 
     """
 
     def __init__(self, domain: Name, zone: Zone | None) -> None:
         self._domain = domain
         self._zone = zone
-        self._remembered: dict[tuple[int, int, bool, bytes, bytes, bytes], bytes] = {}
+        self._cache: dict[tuple[int, int, bool, bytes, bytes, bytes], bytes] = {}
 
     def answer(self, packet: bytes, *, udp: bool) -> bytes | None:
-        """The answer; None: nobody is owed one."""
+        """The response packet; None if the packet is to be ignored."""
         if len(packet) < HEADER.size:
             return None
         number, flags, questions, answers, authorities, more = HEADER.unpack_from(packet)
@@ -75,29 +75,29 @@ class Responder:
             return None
         opcode = dns.opcode.from_flags(flags)
         if opcode != dns.opcode.QUERY:
-            return _refusal(number, flags, dns.rcode.NOTIMP)
+            return _error_response(number, flags, dns.rcode.NOTIMP)
         if (questions, answers, authorities) != (1, 0, 0) or more > 1:
-            return _refusal(number, flags, dns.rcode.FORMERR)
+            return _error_response(number, flags, dns.rcode.FORMERR)
         name_end, depth = _end_of_name(packet)
         if depth > len(self._domain.labels) + DEPTH_MAX:
-            return _refusal(number, flags, dns.rcode.REFUSED)
+            return _error_response(number, flags, dns.rcode.REFUSED)
         tail = name_end + QUESTION_TAIL
         name = packet[HEADER.size : name_end]
         # Names match without case, but the answer has to echo the client's spelling.
         key = (flags, more, udp, name.lower(), packet[name_end:tail], packet[tail : tail + OPTIONS_HEAD])
-        known = self._remembered.get(key)
+        known = self._cache.get(key)
         if known is None:
             try:
                 query = dns.message.from_wire(packet)
-            except Exception:  # noqa: BLE001 - whatever a parser raises, the packet is no question
-                return _refusal(number, flags, dns.rcode.FORMERR)
-            known = self._made(query, udp=udp)
-            if len(self._remembered) >= REMEMBERED_MAX:
-                self._remembered.clear()
-            self._remembered[key] = known
+            except Exception:  # noqa: BLE001 - whatever a parser raises, the packet is malformed
+                return _error_response(number, flags, dns.rcode.FORMERR)
+            known = self._response(query, udp=udp)
+            if len(self._cache) >= CACHED_MAX:
+                self._cache.clear()
+            self._cache[key] = known
         return packet[:2] + known[2 : HEADER.size] + name + known[name_end:]
 
-    def _made(self, query: Message, *, udp: bool) -> bytes:
+    def _response(self, query: Message, *, udp: bool) -> bytes:
         response = dns.message.make_response(query, our_payload=UDP_BYTES_MAX)
         if query.edns > 0:
             response.set_rcode(dns.rcode.BADVERS)
@@ -137,7 +137,7 @@ class Responder:
 
 
 def _end_of_name(packet: bytes) -> tuple[int, int]:
-    """Where the name of the question ends, and how many labels it has; anything, if it is none."""
+    """Where the question's name ends, and how many labels it has. Meaningless for a malformed packet."""
     at, labels = HEADER.size, 0
     while at < len(packet) and packet[at]:
         at += packet[at] + 1
@@ -145,7 +145,7 @@ def _end_of_name(packet: bytes) -> tuple[int, int]:
     return at + 1, labels
 
 
-def _refusal(number: int, flags: int, code: dns.rcode.Rcode) -> bytes:
+def _error_response(number: int, flags: int, code: dns.rcode.Rcode) -> bytes:
     """An error response without a question section, for a query that was not parsed."""
     kept = flags & (dns.flags.RD | 0x7800)
     return HEADER.pack(number, dns.flags.QR | kept | code, 0, 0, 0, 0)

@@ -18,13 +18,13 @@ __all__ = ["Route53Sync"]
 
 log = logging.getLogger("dthreading.naming")
 
-BETWEEN_S: Final = 2.0
+INTERVAL_MIN_S: Final = 2.0
 """The least time between two syncs. Each takes three requests, and an account may make five a second."""
 
 CHECK_S: Final = 600.0
-"""How long it may take until what somebody else has changed there is mended."""
+"""The interval of syncs without a change, which repair what somebody else has edited."""
 
-AGAIN_MAX_S: Final = 300.0
+BACKOFF_MAX_S: Final = 300.0
 """The longest pause after failures, each of which doubles it."""
 
 
@@ -41,7 +41,7 @@ class Route53Sync:
         self._wanted: tuple[Zone, View] | None = None
         self._changed = asyncio.Event()
 
-    def told(self, zone: Zone, view: View) -> None:
+    def update(self, zone: Zone, view: View) -> None:
         """Takes the present zone and view. Only the leader syncs them."""
         wanted = (zone, view) if view.leads else None
         if wanted != self._wanted:
@@ -49,9 +49,9 @@ class Route53Sync:
             self._changed.set()
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs until it is cancelled."""
         client: Any = None
-        again_s = BETWEEN_S
+        backoff_s = INTERVAL_MIN_S
         while True:
             self._changed.clear()
             pause_s = CHECK_S
@@ -59,14 +59,14 @@ class Route53Sync:
             if wanted is not None:
                 try:
                     client = client or await asyncio.to_thread(route53.connect)
-                    count = await asyncio.to_thread(route53.keep, client, self._hosted, *wanted)
-                    again_s = BETWEEN_S
+                    count = await asyncio.to_thread(route53.sync, client, self._hosted, *wanted)
+                    backoff_s = INTERVAL_MIN_S
                     if count:
                         log.info("Route 53 has the members of epoch %d now", wanted[1].epoch)
-                except Exception as error:  # noqa: BLE001 - whatever it is, it is said and tried again
-                    client = None  # which has looked for credentials once, and they may have come since
-                    pause_s = again_s = min(2 * again_s, AGAIN_MAX_S)
-                    log.warning("the records in Route 53 are not kept: %s; again in %g s", error, again_s)
+                except Exception as error:  # noqa: BLE001 - any error is logged and retried
+                    client = None  # it looks for credentials only once, and they may have appeared since
+                    pause_s = backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
+                    log.warning("the records in Route 53 are not kept: %s; again in %g s", error, backoff_s)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), pause_s)
-            await asyncio.sleep(BETWEEN_S)
+            await asyncio.sleep(INTERVAL_MIN_S)

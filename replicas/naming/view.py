@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica tells its name server: who the members are, as the log has it. One line of JSON each time."""
+"""The membership as a replica sends it to its DNS process, one line of JSON each time."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class View(NamedTuple):
     """Whether this replica leads the group now."""
 
     def line(self) -> bytes:
-        """As it is told."""
+        """The view as a line of JSON."""
         return json.dumps(self).encode() + b"\n"
 
     @classmethod
     def of_line(cls, line: bytes) -> View:
-        """What `line` gave."""
+        """The inverse of `line`."""
         group, epoch, nodes, leads = json.loads(line)
         return cls(group, epoch, tuple(Node(*node) for node in nodes), leads)

@@ -48,7 +48,7 @@ _Records: TypeAlias = "dict[RdataType, RRset]"
 
 
 class Zone(NamedTuple):
-    """Everything that is known below one name."""
+    """All records of one domain."""
 
     domain: Name
     names: dict[Name, _Records]
@@ -102,7 +102,7 @@ def _below(domain: Name, *labels: str) -> Name:
 
 
 def _full_name(host: str) -> Name | None:
-    """The name of a member that has one everywhere; None for an address, or a name without a domain."""
+    """The host's fully qualified name; None for an address, or a name without a domain."""
     if is_numeric(host) or "." not in host.strip("."):
         return None
     try:
@@ -112,7 +112,7 @@ def _full_name(host: str) -> Name | None:
 
 
 def _texts(domain: Name, view: View) -> RRset:
-    """Whose records these are, and every member as the group calls it."""
+    """The TXT records: which group owns the domain, and each member's id and address."""
     texts = [f"group={view.group} epoch={view.epoch}", *(f"replica={node.id} address={node}" for node in view.nodes)]
     records = []
     for text in map(str.encode, texts):

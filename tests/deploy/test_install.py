@@ -143,8 +143,8 @@ def test_steps_run_on_any_host_until_one_fails() -> None:
     """All that they need is in them, so a host may be at the other end of ssh."""
     ran: list[Step] = []
 
-    def host(command: Any, given: bytes) -> subprocess.CompletedProcess[bytes]:
-        ran.append(Step("", command, given))
+    def host(command: Any, stdin: bytes) -> subprocess.CompletedProcess[bytes]:
+        ran.append(Step("", command, stdin))
         return subprocess.CompletedProcess(command, "daemon-reload" in command, b"no bus")
 
     steps = list(systemd_service.install(systemd_service.Service("/opt/x", {"zone": "a"}, b"secret")))

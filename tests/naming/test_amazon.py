@@ -88,10 +88,10 @@ def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str)
         "provide-client-params.route53.ChangeResourceRecordSets",
         lambda params, **_: batches.append(params["ChangeBatch"]["Changes"]),
     )
-    route53.keep(client, "example.org", zone(THREE), THREE)
+    route53.sync(client, "example.org", zone(THREE), THREE)
     assert records(client, hosted)["locks.example.org.", "A"] == {"192.0.2.1", "192.0.2.2", "192.0.2.3"}
-    assert route53.keep(client, hosted, zone(THREE), THREE) == 0
-    route53.keep(client, hosted, zone(FOURTH), FOURTH)
+    assert route53.sync(client, hosted, zone(THREE), THREE) == 0
+    route53.sync(client, hosted, zone(FOURTH), FOURTH)
     first, second = batches
     assert {change["Action"] for change in first} == {"CREATE"}
     names = {change["ResourceRecordSet"]["Name"] for change in second}
@@ -103,7 +103,7 @@ def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str)
 
 def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
     """It comes late; or its successor writes between its look at the records and its change."""
-    route53.keep(client, hosted, zone(THREE), THREE)
+    route53.sync(client, hosted, zone(THREE), THREE)
     fifth = FOURTH._replace(epoch=9, nodes=FOURTH.nodes[1:])
 
     class Late:
@@ -113,14 +113,14 @@ def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
             return getattr(client, name)
 
         def change_resource_record_sets(self, **request: Any) -> Any:
-            route53.keep(client, hosted, zone(fifth), fifth)
+            route53.sync(client, hosted, zone(fifth), fifth)
             return client.change_resource_record_sets(**request)
 
     with pytest.raises(ClientError, match="InvalidChangeBatch"):
-        route53.keep(Late(), hosted, zone(FOURTH), FOURTH)
+        route53.sync(Late(), hosted, zone(FOURTH), FOURTH)
     after = records(client, hosted)
     assert after["locks.example.org.", "A"] == {"192.0.2.3", "192.0.2.4"}
-    assert route53.keep(client, hosted, zone(FOURTH), FOURTH) == 0
+    assert route53.sync(client, hosted, zone(FOURTH), FOURTH) == 0
     assert records(client, hosted) == after
 
 
@@ -128,7 +128,7 @@ def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
     write(client, hosted, "locks.example.org", "TXT", '"v=spf1 -all"')
     write(client, hosted, "www.locks.example.org", "A", "198.51.100.1")
     for view in (THREE, FOURTH):
-        route53.keep(client, hosted, zone(view), view)
+        route53.sync(client, hosted, zone(view), view)
     there = records(client, hosted)
     assert there["www.locks.example.org.", "A"] == {"198.51.100.1"}
     assert '"v=spf1 -all"' in there["locks.example.org.", "TXT"]
@@ -155,8 +155,8 @@ def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, clien
     name += "locks.example.org."
     write(client, hosted, name, kind, value)
     for view in (THREE, FOURTH):
-        assert route53.keep(client, hosted, zone(view), view)
-    assert route53.keep(client, hosted, zone(FOURTH), FOURTH) == 0
+        assert route53.sync(client, hosted, zone(view), view)
+    assert route53.sync(client, hosted, zone(FOURTH), FOURTH) == 0
     listed = client.list_resource_record_sets(HostedZoneId=hosted)["ResourceRecordSets"]
     (entry,) = [entry for entry in listed if {"Value": value} in entry["ResourceRecords"]]
     assert (entry["Type"], entry["TTL"]) == (kind, 60)
@@ -165,33 +165,33 @@ def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, clien
 @pytest.mark.parametrize(("kind", "value"), [("A", "198.51.100.1"), ("CNAME", "other.example.org.")])
 def test_a_new_member_does_not_take_somebodys_name(kind: str, value: str, client: Any, hosted: str) -> None:
     write(client, hosted, "replica-4.locks.example.org", kind, value)
-    route53.keep(client, hosted, zone(THREE), THREE)
+    route53.sync(client, hosted, zone(THREE), THREE)
     before = records(client, hosted)
-    with pytest.raises(route53.NotOurs, match=f"replica-4.locks.example.org. has {kind} records"):
-        route53.keep(client, hosted, zone(FOURTH), FOURTH)
+    with pytest.raises(route53.ZoneConflict, match=f"replica-4.locks.example.org. has {kind} records"):
+        route53.sync(client, hosted, zone(FOURTH), FOURTH)
     assert records(client, hosted) == before
 
 
 def test_a_name_that_is_in_use_is_not_taken(client: Any, hosted: str) -> None:
     """By a machine, or by another group: programs would find now one, now the other."""
     write(client, hosted, "locks.example.org", "A", "198.51.100.1")
-    with pytest.raises(route53.NotOurs, match="that no group made"):
-        route53.keep(client, hosted, zone(THREE), THREE)
+    with pytest.raises(route53.ZoneConflict, match="that no group made"):
+        route53.sync(client, hosted, zone(THREE), THREE)
     other = dns.name.from_text("others.example.org")
-    route53.keep(client, hosted, zone_of(other, THREE, lambda host: [host]), THREE)
+    route53.sync(client, hosted, zone_of(other, THREE, lambda host: [host]), THREE)
     stranger = THREE._replace(group="3c4d", epoch=99)
-    with pytest.raises(route53.NotOurs, match="is the name of the group 1f2e in Route 53, and this one is 3c4d"):
-        route53.keep(client, hosted, zone_of(other, stranger, lambda host: [host]), stranger)
+    with pytest.raises(route53.ZoneConflict, match="is the name of the group 1f2e in Route 53, and this one is 3c4d"):
+        route53.sync(client, hosted, zone_of(other, stranger, lambda host: [host]), stranger)
     heir = THREE._replace(group="1f2e.aa", epoch=1)
-    assert route53.keep(client, hosted, zone_of(other, heir, lambda host: [host]), heir)
+    assert route53.sync(client, hosted, zone_of(other, heir, lambda host: [host]), heir)
 
 
 def test_the_hosted_zone_must_be_clear(client: Any, hosted: str) -> None:
-    with pytest.raises(route53.NotOurs, match=r"no hosted zone example\.com"):
-        route53.keep(client, "example.com", zone(THREE), THREE)
+    with pytest.raises(route53.ZoneConflict, match=r"no hosted zone example\.com"):
+        route53.sync(client, "example.com", zone(THREE), THREE)
     second = client.create_hosted_zone(Name="example.org", CallerReference="another")["HostedZone"]["Id"]
-    with pytest.raises(route53.NotOurs, match=f"several hosted zones example.org: name one by its id, .*{hosted}"):
-        route53.keep(client, "example.org", zone(THREE), THREE)
+    with pytest.raises(route53.ZoneConflict, match=f"several hosted zones example.org: name one by its id, .*{hosted}"):
+        route53.sync(client, "example.org", zone(THREE), THREE)
     client.delete_hosted_zone(Id=second)
 
 
@@ -208,7 +208,7 @@ def test_who_asks_too_often_is_told_to_wait_and_does(client: Any, hosted: str) -
         return answer
 
     client.meta.events.register("before-send.route53", refuse)
-    assert route53.keep(client, hosted, zone(THREE), THREE)
+    assert route53.sync(client, hosted, zone(THREE), THREE)
     assert len(refused) == 2
 
 

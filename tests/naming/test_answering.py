@@ -15,7 +15,7 @@ import pytest
 from dns.message import Message
 
 from dthreading.wire.text import is_numeric
-from replicas.naming.responder import PLAIN_BYTES_MAX, REMEMBERED_MAX, UDP_BYTES_MAX, Responder
+from replicas.naming.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
 from replicas.naming.view import Node, View
 from replicas.naming.zone import zone_of
 
@@ -259,7 +259,7 @@ def test_no_packet_does_any_harm(count: int) -> None:
             assert answer[2] & 0x80
             if number % 20 == 0:
                 dns.message.from_wire(answer)
-        assert len(at._remembered) <= REMEMBERED_MAX
+        assert len(at._cache) <= CACHED_MAX
     assert answered > count // 2
     assert texts(ask(at, "locks.example.org", "AAAA")) == {"2001:db8::3", "2001:db8::6"}
 

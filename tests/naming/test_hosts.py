@@ -12,7 +12,7 @@ import pytest
 from dns.rdatatype import RdataType
 
 from replicas.naming import addresses
-from replicas.naming.addresses import Hosts
+from replicas.naming.addresses import HostResolver
 from replicas.naming.view import Node, View
 from replicas.naming.zone import zone_of
 
@@ -36,14 +36,14 @@ def system(monkeypatch: pytest.MonkeyPatch) -> Found:
     return found
 
 
-def looked_up(at: Hosts, *nodes: Node) -> list[tuple[str, ...]]:
+def looked_up(at: HostResolver, *nodes: Node) -> list[tuple[str, ...]]:
     """What is known of each afterwards."""
     asyncio.run(at.look_up(nodes))
     return [tuple(at.addresses(node.host)) for node in nodes]
 
 
 def test_a_name_that_cannot_be_looked_up_keeps_its_address(system: Found) -> None:
-    at = Hosts()
+    at = HostResolver()
     assert at.addresses("one") == ()
     system.update(one=["192.0.2.1", "2001:db8::1"], two=["192.0.2.2"])
     assert looked_up(at, ONE, TWO) == [("192.0.2.1", "2001:db8::1"), ("192.0.2.2",)]
@@ -56,15 +56,15 @@ def test_the_address_that_only_this_machine_can_reach_is_told_nobody(
 ) -> None:
     """Debian gives a machine's own name 127.0.1.1. What others reach it at is its address on the way to them."""
     system.update(one=["127.0.1.1"], two=["192.0.2.2"])
-    monkeypatch.setattr(addresses, "_facing", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
-    assert looked_up(Hosts(), ONE, TWO) == [("192.0.2.1",), ("192.0.2.2",)]
-    assert looked_up(Hosts(), ONE) == [()]
+    monkeypatch.setattr(addresses, "_source_address", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
+    assert looked_up(HostResolver(), ONE, TWO) == [("192.0.2.1",), ("192.0.2.2",)]
+    assert looked_up(HostResolver(), ONE) == [()]
 
 
 def test_a_name_that_only_neighbours_know_gets_another_one(system: Found) -> None:
     """As in a cluster whose machines append its domain: `locks-0.locks.default.svc`. Others would look in vain."""
     full, short = Node(1, "one.example.org", 7450), Node(2, "locks-0.locks.default.svc", 7450)
-    at, domain = Hosts(), dns.name.from_text("locks.example.org")
+    at, domain = HostResolver(), dns.name.from_text("locks.example.org")
     system.update({"one.example.org": ["192.0.2.1"], "one.example.org.": ["192.0.2.1"], short.host: ["192.0.2.2"]})
 
     def targets() -> set[str]:
@@ -78,7 +78,7 @@ def test_a_name_that_only_neighbours_know_gets_another_one(system: Found) -> Non
 
 
 def test_the_way_to_another_member_has_an_address_of_ours() -> None:
-    assert addresses._facing(["127.0.0.9"]) == ("127.0.0.1",)
+    assert addresses._source_address(["127.0.0.9"]) == ("127.0.0.1",)
 
 
 def test_a_look_up_that_hangs_keeps_no_other_waiting(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,4 +91,4 @@ def test_a_look_up_that_hangs_keeps_no_other_waiting(system: Found, monkeypatch:
 
     monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", look_up)
     monkeypatch.setattr(addresses, "LOOK_UP_S", 0.01)
-    assert looked_up(Hosts(), ONE, TWO) == [(), ("192.0.2.2",)]
+    assert looked_up(HostResolver(), ONE, TWO) == [(), ("192.0.2.2",)]

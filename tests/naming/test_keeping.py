@@ -24,7 +24,7 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The epochs that were written; what a test puts there before is raised first."""
     seen: list[Any] = []
 
-    def keep(client: object, hosted: str, zone: Zone, view: View) -> int:
+    def sync(client: object, hosted: str, zone: Zone, view: View) -> int:
         assert (client, hosted, zone) == ("a client", "example.org", ZONE)
         if seen and isinstance(seen[0], Exception):
             raise seen.pop(0)
@@ -32,8 +32,8 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         return 1
 
     monkeypatch.setattr(route53, "connect", lambda: "a client")
-    monkeypatch.setattr(route53, "keep", keep)
-    monkeypatch.setattr(route53_sync, "BETWEEN_S", 0.001)
+    monkeypatch.setattr(route53, "sync", sync)
+    monkeypatch.setattr(route53_sync, "INTERVAL_MIN_S", 0.001)
     return seen
 
 
@@ -57,23 +57,23 @@ async def until(condition: Callable[[], object]) -> None:
 
 def test_the_leader_alone_writes_and_once_for_each_change(kept: list[Any]) -> None:
     async def story(records: Route53Sync) -> None:
-        records.told(ZONE, LED._replace(leads=False))
-        records.told(ZONE, LED)
+        records.update(ZONE, LED._replace(leads=False))
+        records.update(ZONE, LED)
         await until(lambda: kept == [1])
         for _ in range(3):
-            records.told(ZONE, LED)
-        records.told(ZONE, LED._replace(epoch=2, leads=False))
-        records.told(ZONE, LED._replace(epoch=3))
+            records.update(ZONE, LED)
+        records.update(ZONE, LED._replace(epoch=2, leads=False))
+        records.update(ZONE, LED._replace(epoch=3))
         await until(lambda: kept == [1, 3])
 
     run(story)
 
 
 def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytest.LogCaptureFixture) -> None:
-    kept += [route53.NotOurs("somebody has that name"), OSError("nobody is there")]
+    kept += [route53.ZoneConflict("somebody has that name"), OSError("nobody is there")]
 
     async def story(records: Route53Sync) -> None:
-        records.told(ZONE, LED)
+        records.update(ZONE, LED)
         await until(lambda: kept == [1])
 
     run(story)
@@ -88,7 +88,7 @@ def test_credentials_may_come_later(kept: list[Any], monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(route53, "connect", lambda: next(clients))
 
     async def story(records: Route53Sync) -> None:
-        records.told(ZONE, LED)
+        records.update(ZONE, LED)
         await until(lambda: kept == [1])
 
     run(story)

@@ -13,7 +13,7 @@ import pytest
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote import group_commands
 from replicas.installing.remote.group_commands import Group
-from replicas.installing.remote.remote_replica import Site
+from replicas.installing.remote.remote_host import RemoteHost
 
 HOSTS = ["one", "two", "three"]
 
@@ -37,8 +37,10 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
 
     sites = []
     for host in HOSTS:
-        facts = SimpleNamespace(is_running=host in looks[-1], version="1", options={}, files={})
-        site = Mock(address=host, trouble="", facts=facts, ask=ask, lacks=Mock(side_effect=AcceptedError))
+        facts = SimpleNamespace(is_running=host in looks[-1], version="1", files={})
+        site = Mock(
+            address=host, advertised=host, error="", facts=facts, ask=ask, problems=Mock(side_effect=AcceptedError)
+        )
         site.name = host
         sites.append(site)
     Group(Mock(secret_file=folder / "secret"), sites).replace("one", "one")
@@ -46,8 +48,8 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
 
 @pytest.fixture(autouse=True)
 def _no_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_commands, "AGAIN_S", 0)
-    monkeypatch.setattr(Site, "look", Mock())
+    monkeypatch.setattr(group_commands, "POLL_S", 0)
+    monkeypatch.setattr(RemoteHost, "refresh", Mock())
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading up`: a group on other hosts, made and looked after over the user's own `ssh`.
+"""`dthreading up`: deploys and maintains a group on other hosts, over the user's own `ssh`.
 
-Nothing is remembered on the user's machine: the hosts say what they have, and the group says who its members are. The
-group is asked from one of its hosts, so ssh is all that has to get there.
+No state is kept on the user's machine: each host reports what it has, and the group reports its members. The group is
+queried from one of its hosts, so only ssh has to reach them.
 """

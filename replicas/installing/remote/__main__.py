@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `dthreading up` hands its words to: from those to an exit code."""
+"""The entry point that `dthreading up` executes: runs one of its commands, and turns errors into exit codes."""
 
 from __future__ import annotations
 
@@ -8,34 +8,34 @@ import sys
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.group_commands import Group
 from replicas.installing.remote.plan import read_plan
-from replicas.installing.remote.remote_replica import Site
+from replicas.installing.remote.remote_host import RemoteHost
 from replicas.installing.remote.ssh import connections
 from replicas.installing.steps import StepFailed
 
 
-def main(file: str, verb: str, host: str, successor: str, *words: str) -> int:
-    """0: it is so; 1: somebody should look; 2: refused, and nothing was changed."""
-    sites: list[Site] = []
+def main(file: str, verb: str, name: str, successor: str, *words: str) -> int:
+    """Returns 0: done; 1: something needs attention; 2: refused, and nothing was changed."""
+    hosts: list[RemoteHost] = []
     try:
         plan = read_plan(file)
         with connections() as connect:
-            sites += [Site(entry, plan, connect(entry.ssh)) for entry in plan.hosts]
-            group = Group(plan, sites)
+            hosts += [RemoteHost(entry, plan, connect(entry.ssh)) for entry in plan.hosts]
+            group = Group(plan, hosts)
             verbs = {
                 "up": group.up,
                 "check": group.check,
                 "prepare": group.prepare,
                 "status": group.status,
-                "logs": lambda: group.logs(host),
+                "logs": lambda: group.logs(name),
                 "upgrade": lambda: group.up(upgrade=True),
-                "replace": lambda: group.replace(host, successor),
+                "replace": lambda: group.replace(name, successor),
                 "run": lambda: group.run(words),
                 "down": group.down,
             }
             return verbs[verb]()
     except (BadOptions, StepFailed) as error:
         print(f"dthreading: {error}", file=sys.stderr)
-        if any(site.is_changed for site in sites):
+        if any(host.is_changed for host in hosts):
             print("The steps before that are done; the command can be given again.", file=sys.stderr)
             return 1
         print("Nothing was changed.", file=sys.stderr)
@@ -43,7 +43,7 @@ def main(file: str, verb: str, host: str, successor: str, *words: str) -> int:
     except KeyboardInterrupt:
         print("dthreading: interrupted; the command can be given again", file=sys.stderr)
         return 130
-    except BrokenPipeError:  # the reader has seen enough
+    except BrokenPipeError:  # the reader (head, less) has exited
         sys.stdout = None
         return 1
 

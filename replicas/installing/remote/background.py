@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica on a host without systemd: started apart from the login, started again when it fails, and stopped.
+"""Runs a replica on a host without systemd: detaches it from the login, restarts it when it fails, and stops it.
 
-It and the process that watches it are one process group, whose number stands in the file `pid`. Both hold that file's
-lock, so the number is nobody else's for as long as the file is locked.
+The replica and its watcher are one process group, whose id is in the file `pid`. Both hold that file's lock, so the id
+cannot have been reused while the file is locked.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ RESTART_S: Final = 5.0
 """As in the unit for systemd."""
 
 STOP_S: Final = 90.0
-"""Then a replica that does not end is killed, as systemd would."""
+"""The time from SIGTERM to SIGKILL, as with systemd."""
 
 LOG_BYTES_MAX: Final = 10_000_000
-"""A longer log is put aside at the next start, in place of the one before it."""
+"""A longer log is rotated at the next start."""
 
 
 def start(folder: Path) -> None:
-    """Returns at once."""
+    """Starts the watcher unless one runs, and returns at once."""
     with (folder / "pid").open("a") as pid:
         if not _lock(pid):
             return
@@ -40,14 +40,14 @@ def start(folder: Path) -> None:
             return
         os.setsid()
         nothing = os.open(os.devnull, os.O_RDWR)
-        for descriptor in range(3):  # ssh waits for whoever has these
+        for descriptor in range(3):  # ssh waits until these are closed
             os.dup2(nothing, descriptor)
         while (code := _serve(folder, pid)) < 0 or code == ExitCode.FAILED:
             time.sleep(RESTART_S)
 
 
 def stop(folder: Path) -> None:
-    """Returns when it has ended."""
+    """Returns when the replica has exited."""
     with (folder / "pid").open() as pid:
         for number in (signal.SIGTERM, signal.SIGKILL):
             if _lock(pid):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a host gets: the very code that runs here, and the libraries that it needs, as one archive.
+"""Builds the archive that is copied to a host: the code that runs here, and the libraries that it needs.
 
-No host asks an index. Libraries are copied as they are installed here; for a host with another Python, processor or
-C library, pip fetches the same versions on this machine.
+Hosts need no package index. Libraries are copied as they are installed here; for a host with another Python, processor
+or C library, pip fetches the same versions on this machine.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from typing import Final, NamedTuple
 
 from replicas import __version__
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.steps import this_host
+from replicas.installing.steps import run_locally
 
 __all__ = ["Bundle", "archive", "libraries_for", "version"]
 
 PACKAGES: Final = ("dthreading", "replicas")
 LIBRARIES: Final = ("msgpack", "cryptography", "dnspython")
-OF_OPTIONS: Final = {"metrics": "prometheus_client", "route53": "boto3"}
+LIBRARY_BY_OPTION: Final = {"metrics": "prometheus_client", "route53": "boto3"}
 
 GLIBC_MINOR_MIN: Final = 17
-"""No wheel that we need is made for an older one."""
+"""No wheel that we need is built for an older glibc."""
 
 
 class Bundle(NamedTuple):
-    """What is in it, and for which kind of host."""
+    """The contents of an archive, and the platform that it is for."""
 
     modules: tuple[str, ...]
     libraries: tuple[str, ...]
@@ -47,19 +47,19 @@ class Bundle(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Another one whenever anything in it is."""
+        """A name that changes whenever the contents do."""
         about = (version(), _digest(self.modules), _pinned(self.libraries), self.abi, self.machine)
         return f"dthreading-{hashlib.sha256(repr(about).encode()).hexdigest()[:12]}"
 
 
 def version() -> str:
-    """Of the code that runs here. Its number alone does not tell two checkouts apart."""
+    """The version of the code that runs here, with a digest: the number alone does not tell two checkouts apart."""
     return f"{__version__}+{_digest(PACKAGES)}"
 
 
 def libraries_for(options: Iterable[str]) -> tuple[str, ...]:
-    """Those that a replica with these options needs."""
-    return (*LIBRARIES, *(library for option, library in OF_OPTIONS.items() if option in options))
+    """The libraries that a replica with these options needs."""
+    return (*LIBRARIES, *(library for option, library in LIBRARY_BY_OPTION.items() if option in options))
 
 
 @functools.cache
@@ -67,12 +67,12 @@ def archive(bundle: Bundle) -> bytes:
     """A zip file of all that belongs on Python's path.
 
     Raises:
-        BadOptions: something cannot be had.
+        BadOptions: a module or library is not available.
 
     """
     made = io.BytesIO()
     with tempfile.TemporaryDirectory() as folder, zipfile.ZipFile(made, "w", zipfile.ZIP_DEFLATED) as zipped:
-        libraries = (_is_like_here(bundle) and _installed(bundle.libraries)) or _fetched(bundle, Path(folder))
+        libraries = (_matches_this_machine(bundle) and _installed(bundle.libraries)) or _fetched(bundle, Path(folder))
         for name, path in (libraries | _sources((*PACKAGES, *bundle.modules))).items():
             zipped.writestr(name, path.read_bytes(), compresslevel=1)
     return made.getvalue()
@@ -91,18 +91,18 @@ def _sources(modules: tuple[str, ...]) -> dict[str, Path]:
         if spec is None or not (spec.has_location or spec.submodule_search_locations):
             raise BadOptions(f"`modules` names {module!r}, which is no top-level module on this machine's PYTHONPATH")
         for path in map(Path, spec.submodule_search_locations or [str(spec.origin)]):
-            files |= dict(_below(path, path.parent))
+            files |= dict(_files_below(path, path.parent))
     return files
 
 
-def _below(top: Path, base: Path) -> Iterator[tuple[str, Path]]:
+def _files_below(top: Path, base: Path) -> Iterator[tuple[str, Path]]:
     for path in (top, *top.rglob("*")):
         name = path.relative_to(base)
         if path.is_file() and not any(part == "__pycache__" or part.startswith(".") for part in name.parts):
             yield name.as_posix(), path
 
 
-def _is_like_here(bundle: Bundle) -> bool:
+def _matches_this_machine(bundle: Bundle) -> bool:
     library, glibc = platform.libc_ver()
     abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
     here = (abi, f"{sys.platform} {platform.machine()}", library)
@@ -114,7 +114,7 @@ def _minor(glibc: str) -> int:
 
 
 def _installed(libraries: tuple[str, ...]) -> dict[str, Path]:
-    """Their files and those of what they need; none unless all can be copied."""
+    """The files of these libraries and their dependencies; empty unless all can be copied."""
     files: dict[str, Path] = {}
     pending, seen = list(libraries), set(libraries)
     while pending:
@@ -123,8 +123,8 @@ def _installed(libraries: tuple[str, ...]) -> dict[str, Path]:
         except metadata.PackageNotFoundError:
             if name in libraries:
                 return {}
-            continue  # it is for other systems than this one
-        # What conda or the system has installed leans on their other packages.
+            continue  # a dependency for other platforms
+        # Packages from conda or the system depend on files outside of them.
         if not found.files or (found.read_text("INSTALLER") or "").strip() not in {"pip", "uv"}:
             return {}
         files |= {str(file): Path(file.locate()) for file in found.files if not {"..", "__pycache__"} & {*file.parts}}
@@ -154,10 +154,10 @@ def _fetched(bundle: Bundle, folder: Path) -> dict[str, Path]:
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--only-binary=:all:"]
     command += [f"--target={folder}", f"--python-version={bundle.python_version}", f"--abi={bundle.abi}"]
     command += [f"--platform={system}_{bundle.machine.split()[1]}" for system in systems]
-    done = this_host([*command, *_pinned(bundle.libraries)], b"")
+    done = run_locally([*command, *_pinned(bundle.libraries)], b"")
     if done.returncode:
         raise BadOptions(
             f"pip on this machine cannot fetch {', '.join(bundle.libraries)} for Python {bundle.python_version} on"
             f" {bundle.machine}: {done.stdout.decode(errors='replace').strip()}"
         )
-    return dict(_below(folder, folder))
+    return dict(_files_below(folder, folder))

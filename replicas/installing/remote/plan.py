@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of hosts, read and checked: a table for each host, and above them what holds for all."""
+"""Reads and checks the hosts file: a TOML table for each host, and common settings above them."""
 
 from __future__ import annotations
 
@@ -16,48 +16,48 @@ from replicas.daemon.settings.options import PATHS
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_everywhere
 from replicas.installing.systemd_service import parsed
 
-__all__ = ["Entry", "Plan", "read_plan"]
+__all__ = ["HostEntry", "Plan", "read_plan"]
 
-OF_GROUP: Final = {"replicas": Kind.WHOLE, "secret_file": Kind.TEXT, "modules": Kind.LIST}
-OF_HOST: Final = dict.fromkeys(("ssh", "address", "python", "folder"), Kind.TEXT)
-OURS: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", *PATHS})
-"""Options of a replica that `up` decides."""
-OF_REPLICA: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in OURS}
+GROUP_KEYS: Final = {"replicas": Kind.WHOLE, "secret_file": Kind.TEXT, "modules": Kind.LIST}
+HOST_KEYS: Final = dict.fromkeys(("ssh", "address", "python", "folder"), Kind.TEXT)
+RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", *PATHS})
+"""Options of a replica that `up` sets itself."""
+REPLICA_KEYS: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED}
 
 
-class Entry(NamedTuple):
+class HostEntry(NamedTuple):
     """One host."""
 
     name: str
     ssh: tuple[str, ...]
-    """As typed after `ssh`."""
+    """The arguments of `ssh`."""
     address: str
-    """HOST:PORT, where the others find its replica."""
+    """HOST:PORT, where the others reach its replica."""
     python: str
-    """Empty: whichever is new enough."""
+    """Empty: any that is new enough."""
     folder: str
     environment: dict[str, str]
-    """Of its replica. It may hold secrets."""
+    """Its replica's environment, which may hold secrets."""
     options: dict[str, Any]
-    """Of its replica."""
+    """Its replica's options."""
     ports: tuple[Address, ...]
-    """All that its replica listens at."""
+    """All addresses that its replica listens at."""
 
 
 class Plan(NamedTuple):
-    """What the file says."""
+    """The contents of the hosts file."""
 
     file: str
-    hosts: tuple[Entry, ...]
+    hosts: tuple[HostEntry, ...]
     replicas: int
-    """So many of the hosts have one; the others are spare."""
+    """How many of the hosts run a replica; the others are spare."""
     secret_file: Path
     modules: tuple[str, ...]
-    """Of the user's, which his replicated classes import."""
+    """The user's modules that replicated classes import."""
 
 
 def read_plan(file: str) -> Plan:
-    """Asks no host.
+    """Reads the file, without contacting any host.
 
     Raises:
         BadOptions: with the one sentence that says what to change.
@@ -74,20 +74,20 @@ def read_plan(file: str) -> Plan:
     environment = _variables(table.pop("environment", {}), f"{file}:")
     tables = {name: value for name, value in table.items() if isinstance(value, dict)}
     above = {key: value for key, value in table.items() if key not in tables}
-    shared = {key: kind for key, kind in OF_HOST.items() if key not in {"ssh", "address"}}
-    common = _checked(above, OF_GROUP | shared | OF_REPLICA, f"{file}:")
+    shared = {key: kind for key, kind in HOST_KEYS.items() if key not in {"ssh", "address"}}
+    common = _checked(above, GROUP_KEYS | shared | REPLICA_KEYS, f"{file}:")
     if not tables:
         raise BadOptions(f"{file} names no host: each is a table, as [one]")
     hosts = []
     for name, about in tables.items():
         where = f"{file}: [{name}]"
         variables = environment | _variables(about.pop("environment", {}), where)
-        own = _checked(about, OF_HOST | OF_REPLICA, where) | {"environment": variables}
+        own = _checked(about, HOST_KEYS | REPLICA_KEYS, where) | {"environment": variables}
         try:
             hosts.append(_entry(name, common | own))
         except BadOptions as error:
             raise BadOptions(f"{where} {error}") from None
-    _check_together(hosts, file)
+    _check_conflicts(hosts, file)
     most = min(len(hosts), max(GROUP_SIZES))
     replicas = common.get("replicas", max(size for size in GROUP_SIZES if size <= most))
     if not 1 <= replicas <= most:
@@ -105,8 +105,8 @@ def _checked(table: dict[str, Any], known: dict[str, Kind], where: str) -> dict[
         if isinstance(value, list) and any(isinstance(item, dict) for item in value):
             raise BadOptions(f"{where} has a list [[{written}]]: each host is a table of its own name, as [one]")
         if key not in known:
-            if key in OF_GROUP | OF_HOST:
-                place = "above the first host" if key in OF_GROUP else "in the table of a host, as below [one]"
+            if key in GROUP_KEYS | HOST_KEYS:
+                place = "above the first host" if key in GROUP_KEYS else "in the table of a host, as below [one]"
                 raise BadOptions(f"{where} {written} belongs {place}")
             names = ", ".join(sorted(known)).replace("_", "-")
             raise BadOptions(f"{where} has an unknown key {written!r}; known are {names}")
@@ -127,7 +127,7 @@ def _variables(table: object, where: str) -> dict[str, str]:
     return table
 
 
-def _entry(name: str, values: dict[str, Any]) -> Entry:
+def _entry(name: str, values: dict[str, Any]) -> HostEntry:
     try:
         ssh = tuple(shlex.split(values["ssh"])) if "ssh" in values else (name,)
     except ValueError as error:
@@ -140,11 +140,13 @@ def _entry(name: str, values: dict[str, Any]) -> Entry:
     if {*folder} & {*":$\\'\""}:
         raise BadOptions(f"folder {folder!r} has a character that Python or systemd would take for something else")
     options = {"listen": str(address), "advertise": str(address)}
-    options |= {key: value for key, value in values.items() if key in OF_REPLICA}
+    options |= {key: value for key, value in values.items() if key in REPLICA_KEYS}
     chosen = parsed(options)
     ports = (Address.parse(options["listen"]), chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
     python = values.get("python", "")
-    return Entry(name, ssh, str(address), python, folder, values["environment"], options, tuple(filter(None, ports)))
+    return HostEntry(
+        name, ssh, str(address), python, folder, values["environment"], options, tuple(filter(None, ports))
+    )
 
 
 def _address(text: str) -> Address:
@@ -162,12 +164,12 @@ def _path(text: str, here: Path) -> Path:
         raise BadOptions(f"{text} begins with the home of a user who is not known here") from None
 
 
-def _check_together(hosts: list[Entry], file: str) -> None:
+def _check_conflicts(hosts: list[HostEntry], file: str) -> None:
     seen: dict[object, str] = {}
     for host in hosts:
         for what, value in (("address", host.address.lower()), ("folder", (host.ssh, host.folder))):
             if (first := seen.setdefault(value, host.name)) != host.name:
                 raise BadOptions(f"{file}: [{first}] and [{host.name}] have the same {what}")
-    near = [host for host in hosts if Address.parse(host.address).is_local]
-    if near and any(host.ssh != near[0].ssh or host not in near for host in hosts):
-        raise BadOptions(f"{file}: [{near[0].name}] is at {near[0].address}, where the other hosts cannot reach it")
+    local = [host for host in hosts if Address.parse(host.address).is_local]
+    if local and any(host.ssh != local[0].ssh or host not in local for host in hosts):
+        raise BadOptions(f"{file}: [{local[0].name}] is at {local[0].address}, where the other hosts cannot reach it")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hosts behind the user's own `ssh`, with his keys, his configuration and the hosts that he knows."""
+"""Runs commands on hosts through the user's own `ssh`, with its keys, configuration and known hosts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.steps import Host, this_host
+from replicas.installing.steps import Runner, run_locally
 
 __all__ = ["connections"]
 
@@ -29,16 +29,16 @@ OPTIONS: Final = (
 
 
 @contextlib.contextmanager
-def connections() -> Iterator[Callable[[Sequence[str]], Host]]:
-    """What makes a `Host` of the words that are typed after `ssh`. All logins end with the block."""
+def connections() -> Iterator[Callable[[Sequence[str]], Runner]]:
+    """Yields a function that makes a `Runner` from the arguments of `ssh`. All logins end with the block."""
     if shutil.which("ssh") is None:
         raise BadOptions("there is no `ssh` on this machine: install OpenSSH's client")
     logins: list[Path] = []
 
-    def connect(words: Sequence[str]) -> Host:
+    def connect(words: Sequence[str]) -> Runner:
         logins.append(Path(folder, str(len(logins))))
         ssh = ["ssh", "-T", "-S", str(logins[-1]), *(f"-o{option}" for option in OPTIONS), *words]
-        return lambda command, given: this_host([*ssh, shlex.join(command)], given)
+        return lambda command, stdin: run_locally([*ssh, shlex.join(command)], stdin)
 
     # Not in TMPDIR, which on macOS is too long for the path of a socket.
     with tempfile.TemporaryDirectory(prefix="dthreading-", dir="/tmp") as folder:
@@ -46,4 +46,4 @@ def connections() -> Iterator[Callable[[Sequence[str]], Host]]:
             yield connect
         finally:
             for login in filter(Path.exists, logins):
-                this_host(["ssh", "-F", "none", "-S", str(login), "-O", "exit", "host"], b"")
+                run_locally(["ssh", "-F", "none", "-S", str(login), "-O", "exit", "host"], b"")

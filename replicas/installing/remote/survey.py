@@ -1,8 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a host has, and what it lacks. This file is sent there and run, so it needs the standard library alone.
-
-It changes nothing.
-"""
+"""Inspects a host without changing it. This file is sent there and run, so it uses only the standard library."""
 
 from __future__ import annotations
 
@@ -24,23 +21,23 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Facts", "lacks", "look"]
+__all__ = ["Facts", "facts", "problems"]
 
-ROOM_BYTES: Final = 300_000_000
+FREE_BYTES_MIN: Final = 300_000_000
 """For two versions of the package, and a log until its first snapshot."""
 
-REACH_S: Final = 5.0
+CONNECT_TIMEOUT_S: Final = 5.0
 """A host that has not even refused a connection by then is behind a firewall that drops it."""
 
-FORGETFUL: Final = frozenset({"tmpfs", "ramfs", "nobarrier", "barrier=0", "volatile", "fsync=volatile"})
-"""File systems, and options of others, that lose what was synced when the power goes."""
+NOT_DURABLE: Final = frozenset({"tmpfs", "ramfs", "nobarrier", "barrier=0", "volatile", "fsync=volatile"})
+"""File systems and mount options that lose synced data in a power failure."""
 
 BUNDLES: Final = "lib/dthreading-*"
-"""By these a replica's folder is known."""
+"""A folder that has these belongs to a replica."""
 
 
 class Facts(NamedTuple):
-    """What `look` finds."""
+    """The state of a host and its replica."""
 
     folder: str
     python: str
@@ -51,7 +48,7 @@ class Facts(NamedTuple):
     glibc: str
     """Empty: it has another C library."""
     files: dict[str, str]
-    """The digests of what was written there."""
+    """By name, the SHA-256 of each file that `up` has written."""
     libraries: list[str]
     """The bundles that it has."""
     version: str
@@ -59,24 +56,27 @@ class Facts(NamedTuple):
     has_data: bool
     has_systemd: bool
     lingers: bool
-    """Whether this user's systemd runs while he is not logged in."""
+    """Whether `systemd --user` keeps running after the user logs out."""
     is_started: bool
-    """Whether there is something to stop, if only attempts to start."""
+    """Whether there is something to stop, if only a unit that keeps restarting."""
     is_running: bool
 
 
-def look(folder: str, unit: str, identity: str) -> dict[str, Any]:
-    """The `Facts`."""
+def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
+    """The `Facts`, as a dict."""
     home = Path.home() / Path(folder).expanduser()
     files = {}
     for name in ("secret", "server.toml", "version", "bin/dthreading", "bin/dthreading-server", unit):
         with contextlib.suppress(FileNotFoundError):
             files[name] = (home / name).read_bytes()
-    # What was started in one way is stopped in that way.
-    shown = {} if (home / "pid").exists() else _shown("systemctl", "--user", "show", unit)
-    is_loaded = shown.get("LoadState") == "loaded"
+    # A replica that was started without systemd is also stopped without it.
+    properties = {} if (home / "pid").exists() else _properties("systemctl", "--user", "show", unit)
+    is_loaded = properties.get("LoadState") == "loaded"
     is_running = _is_locked(home / "pid") or (
-        is_loaded and (shown["SubState"] in {"start", "running"} or (shown["SubState"] == "dead" and "Job" in shown))
+        is_loaded
+        and (
+            properties["SubState"] in {"start", "running"} or (properties["SubState"] == "dead" and "Job" in properties)
+        )
     )
     library, library_version = platform.libc_ver()
     return Facts(
@@ -91,24 +91,24 @@ def look(folder: str, unit: str, identity: str) -> dict[str, Any]:
         version=files.get("version", b"").decode().strip(),
         options=tomllib.loads(files.get("server.toml", b"").decode()),
         has_data=(home / "data" / identity).exists(),
-        has_systemd=bool(shown),
-        lingers=bool(shown) and _shown("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes",
+        has_systemd=bool(properties),
+        lingers=bool(properties) and _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes",
         is_started=is_loaded or is_running,
         is_running=is_running,
     )._asdict()
 
 
-def lacks(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, Any]:
-    """What keeps it from having a replica, a sentence each; and its time."""
+def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, Any]:
+    """What keeps this host from running a replica, one sentence each; and its clock."""
     if sys.platform != "linux":
-        return {"lacks": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
+        return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
     with ThreadPoolExecutor() as pool:
-        found = [*_of_disk(Path(folder)), *map(_of_port, ports), *pool.map(_of_way, peers)]
-    return {"lacks": [sentence for sentence in found if sentence], "time": time.time()}
+        found = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
+    return {"problems": [sentence for sentence in found if sentence], "time": time.time()}
 
 
-def _shown(*command: str) -> dict[str, str]:
-    """The properties that a program of systemd's prints; none where that does not run."""
+def _properties(*command: str) -> dict[str, str]:
+    """The properties that a systemd tool prints; empty if it is missing or fails."""
     if shutil.which(command[0]) is None:
         return {}
     done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
@@ -127,28 +127,28 @@ def _is_locked(path: Path) -> bool:
     return False
 
 
-def _of_disk(folder: Path) -> Iterator[str]:
-    there = next(path for path in (folder, *folder.parents) if path.exists()).resolve()
+def _disk_problems(folder: Path) -> Iterator[str]:
+    existing = next(path for path in (folder, *folder.parents) if path.exists()).resolve()
     if any(path.name != "lost+found" for path in folder.glob("*")) and not any(folder.glob(BUNDLES)):
         yield f"{folder} holds other files: name an empty `folder`"
     rows = [line.replace("\\040", "\0").split() for line in Path("/proc/self/mounts").read_text().splitlines()]
     mounts = {Path(row[1].replace("\0", " ")): {row[2], *row[3].split(",")} for row in rows}
-    mount: set[str] = next((mounts[path] for path in (there, *there.parents) if path in mounts), set())
-    if forgetful := mount & FORGETFUL:
-        yield f"{there} does not keep what was synced ({min(forgetful)}): name a `folder` on a disk"
+    mount: set[str] = next((mounts[path] for path in (existing, *existing.parents) if path in mounts), set())
+    if not_durable := mount & NOT_DURABLE:
+        yield f"{existing} does not keep what was synced ({min(not_durable)}): name a `folder` on a disk"
     if "noexec" in mount:
-        yield f"no program may run in {there} (noexec): name another `folder`"
+        yield f"no program may run in {existing} (noexec): name another `folder`"
     try:
-        with tempfile.TemporaryFile(dir=there, buffering=0) as file:
+        with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
             file.write(bytes(4096))
             os.fsync(file.fileno())
     except OSError as error:
-        yield f"nothing can be written and synced in {there} ({error.strerror}): name another `folder`"
-    if (free := shutil.disk_usage(there).free) < ROOM_BYTES:
-        yield f"{there} has {free // 10**6} MB left, and a replica needs {ROOM_BYTES // 10**6}"
+        yield f"nothing can be written and synced in {existing} ({error.strerror}): name another `folder`"
+    if (free := shutil.disk_usage(existing).free) < FREE_BYTES_MIN:
+        yield f"{existing} has {free // 10**6} MB left, and a replica needs {FREE_BYTES_MIN // 10**6}"
 
 
-def _of_port(place: tuple[str, int]) -> str:
+def _port_problem(place: tuple[str, int]) -> str:
     host, port = place
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
@@ -163,10 +163,10 @@ def _of_port(place: tuple[str, int]) -> str:
     return ""
 
 
-def _of_way(place: tuple[str, int]) -> str:
+def _route_problem(place: tuple[str, int]) -> str:
     try:
-        socket.create_connection(place, REACH_S).close()
-    except ConnectionRefusedError:  # nobody listens there yet, and the host has said so
+        socket.create_connection(place, CONNECT_TIMEOUT_S).close()
+    except ConnectionRefusedError:  # reachable, though nothing listens there yet
         pass
     except OSError as error:
         return f"it does not reach {place[0]}:{place[1]} ({error.strerror or error}): look at address and firewall"

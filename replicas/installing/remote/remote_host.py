@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One host's replica: what its folder is to hold, and the steps from what it holds to that.
+"""One host of `dthreading up`: the files that its replica should have, and the steps that write, start and stop it.
 
-A replica is stopped before its files change. So one that runs, runs by what they say, wherever `up` was interrupted.
+A replica is stopped before its files change. So a running replica matches its files, wherever `up` was interrupted.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ from typing import Any, Final
 from replicas.daemon.settings.address import Address
 from replicas.installing import systemd_service
 from replicas.installing.remote import bundle, survey
-from replicas.installing.remote.plan import Entry, Plan
-from replicas.installing.steps import Host, Step, StepFailed, perform, write
+from replicas.installing.remote.plan import HostEntry, Plan
+from replicas.installing.steps import Runner, Step, StepFailed, perform, write
 from replicas.storage.identity_file import IDENTITY_NAME
 
-__all__ = ["Site", "document", "say"]
+__all__ = ["RemoteHost", "json_in", "say"]
 
-SKEW_S: Final = 60.0
-"""How wrong a host's clock may be. No lease depends on it, but the end of a grant or a certificate does."""
+SKEW_MAX_S: Final = 60.0
+"""How wrong a host's clock may be. No lease depends on it, but the expiry of a grant or a certificate does."""
 
 PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", *(f"python3.{n}" for n in range(15, 10, -1)))
-"""Those that are tried. One like ours comes first, since our libraries fit it."""
+"""The interpreters to try. Our own version comes first, since our libraries fit it."""
 
-PLACING: Final = ("cluster", "join", "replace")
-"""Options that count at the first start alone."""
+BOOTSTRAP_OPTIONS: Final = ("cluster", "join", "replace")
+"""Options that matter only at the first start."""
 
 _NO_PYTHON: Final = 99
 _RUN_PYTHON: Final = f'for p; do "$p" -c "import tomllib" 2>/dev/null && exec "$p" -I -; done; exit {_NO_PYTHON}'
 
-# It gets its name only when it is whole, works there, and is on the disk.
+# The bundle gets its final name only once it is complete, imports there, and is synced.
 _UNPACK: Final = (
     'rm -rf "$2.new" && "$1" -I -m zipfile -e "$2.zip" "$2.new" && rm "$2.zip"'
     ' && PYTHONPATH="$2.new" "$1" -P -c "import ssl, cryptography.x509, replicas.daemon.lifecycle"'
@@ -47,65 +47,65 @@ _UNPACK: Final = (
 
 
 def say(text: str) -> None:
-    """A line, whole, though several hosts speak at once."""
+    """Prints a line in one write, since several threads print at once."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
 
-def document(said: str) -> Any:
-    """The JSON in what a host has said, between the greetings of its shell and of ssh; None: there is none."""
-    found = re.search(r'^\{\s*"', said, re.MULTILINE)
+def json_in(output: str) -> Any:
+    """The JSON object in a host's output, between the banners of its shell and of ssh; None if there is none."""
+    found = re.search(r'^\{\s*"', output, re.MULTILINE)
     try:
-        return found and json.JSONDecoder().raw_decode(said, found.start())[0]
+        return found and json.JSONDecoder().raw_decode(output, found.start())[0]
     except ValueError:
         return None
 
 
-class Site:
-    """A host of the file. It has `facts` once `look` has found no `trouble`."""
+class RemoteHost:
+    """A host of the plan. Its `facts` are valid once `refresh` has left no `error`."""
 
     facts: survey.Facts
 
-    def __init__(self, entry: Entry, plan: Plan, host: Host) -> None:
+    def __init__(self, entry: HostEntry, plan: Plan, runner: Runner) -> None:
         self.name, self.address, self.zone = entry.name, entry.address, entry.options.get("zone", "")
-        self.trouble = ""
-        """Why nothing is known of it."""
+        self.error = ""
+        """Why its state is unknown; "" if it is known."""
         self.is_changed = False
-        self._entry, self._plan, self._host = entry, plan, host
+        self._entry, self._plan, self._runner = entry, plan, runner
         self._unit = f"dthreading-{Address.parse(entry.address).port}.service"
 
-    # --- asking
+    # --- queries
 
-    def look(self) -> None:
-        """Find out what it has."""
+    def refresh(self) -> None:
+        """Fetches its `facts`."""
         try:
-            self.facts = survey.Facts(**self._survey("look", self._entry.folder, self._unit, IDENTITY_NAME))
+            self.facts = survey.Facts(**self._run_survey("facts", self._entry.folder, self._unit, IDENTITY_NAME))
         except StepFailed as error:
-            self.trouble = str(error)
+            self.error = str(error)
             return
         is_elsewhere = self.facts.is_started and not self.facts.version
-        self.trouble = (
+        self.error = (
             f"its unit {self._unit} runs from another `folder` than {self.facts.folder}" if is_elsewhere else ""
         )
 
-    def lacks(self, peers: Iterable[str]) -> list[str]:
-        """What keeps it from getting a new replica, which has to reach those addresses."""
-        if self.trouble:
-            return [self.trouble]
+    def problems(self, peers: Iterable[str]) -> list[str]:
+        """What keeps it from running a new replica, which has to reach those addresses."""
+        if self.error:
+            return [self.error]
         ports = [] if self.facts.is_running else [port[:2] for port in self._entry.ports]
         others = [Address.parse(peer)[:2] for peer in peers if peer != self.address]
         before = time.time()
-        found = self._survey("lacks", self.facts.folder, ports, others)
+        found = self._run_survey("problems", self.facts.folder, ports, others)
         skew_s = max(found["time"] - time.time(), before - found["time"])
-        clock = [f"its clock is {skew_s:.0f} s off this machine's: set the wrong one"] if skew_s > SKEW_S else []
-        return [*found["lacks"], *clock]
+        clock = [f"its clock is {skew_s:.0f} s off this machine's: set the wrong one"] if skew_s > SKEW_MAX_S else []
+        return [*found["problems"], *clock]
 
     def ask(self, *words: str) -> tuple[int, str]:
-        """The exit code of the command `dthreading` there, and what it says."""
+        """Runs `dthreading` there; returns the exit code and the output."""
         return self._run(f"{self.facts.folder}/bin/dthreading", *words)
 
     def log(self, lines: int) -> str:
-        """The end of its replica's."""
+        """The last lines of its replica's log."""
         if self.facts.has_systemd:
             return self._run("journalctl", f"--user-unit={self._unit}", f"--lines={lines}", "--output=cat")[1]
         return self._run("tail", "-n", str(lines), f"{self.facts.folder}/log")[1]
@@ -115,135 +115,140 @@ class Site:
         return self.facts.files.get(name) == hashlib.sha256(text).hexdigest()
 
     @property
-    def placing(self) -> dict[str, str]:
-        """How its replica came into the group."""
-        return {key: self.facts.options[key] for key in PLACING if key in self.facts.options}
+    def advertised(self) -> str:
+        """The address under which the group knows its replica; the file may name another one by now."""
+        return str(self.facts.options.get("advertise", self.address))
+
+    @property
+    def bootstrap(self) -> dict[str, str]:
+        """The options by which its replica formed or joined the group."""
+        return {key: self.facts.options[key] for key in BOOTSTRAP_OPTIONS if key in self.facts.options}
 
     @property
     def differs(self) -> bool:
         """Whether `configure` would change what its replica does."""
-        return any(self._writes(self.placing))
+        return any(self._outdated_files(self.bootstrap))
 
     @property
     def bundle(self) -> bundle.Bundle:
-        """The one that it needs."""
+        """The bundle that it needs."""
         facts, libraries = self.facts, bundle.libraries_for(self._entry.options)
         return bundle.Bundle(self._plan.modules, libraries, facts.python_version, facts.abi, facts.machine, facts.glibc)
 
     @property
     def has_bundle(self) -> bool:
-        """Whether that is there."""
+        """Whether that bundle is there."""
         return self.bundle.name in self.facts.libraries
 
-    # --- changing
+    # --- changes
 
     def copy(self) -> None:
-        """Put the bundle beside the one that may be in use."""
+        """Copies the bundle there, beside the one that may be in use."""
         library = self._library
-        self._do(
+        self._perform(
             Step(f"make {self.facts.folder}", ("install", "-d", "-m", "700", self.facts.folder)),
             write(f"dthreading {bundle.version()}", f"{library}.zip", "600", bundle.archive(self.bundle)),
             Step("unpack it, and try it", ("sh", "-c", _UNPACK, "sh", self.facts.python, library)),
         )
 
-    def configure(self, placing: dict[str, str]) -> None:
-        """Write the files that differ."""
-        steps = list(self._writes(placing))
+    def configure(self, bootstrap: dict[str, str]) -> None:
+        """Writes the files that differ, and removes other bundles."""
+        steps = list(self._outdated_files(bootstrap))
         if others := [f"{self.facts.folder}/lib/{name}" for name in self.facts.libraries if name != self.bundle.name]:
             steps.append(Step("remove the former version", ("rm", "-rf", *others)))
-        self._do(*steps)
+        self._perform(*steps)
 
     def start(self) -> None:
-        """Does not wait until it serves."""
+        """Starts its replica, without waiting until it serves."""
         if not self.facts.has_systemd:
-            self._do(Step("start it, without systemd: it will not start with the host", self._background("start")))
+            self._perform(Step("start it, without systemd: it will not start with the host", self._background("start")))
             return
         if not self.facts.lingers:
-            self._do(Step("let this user's services run while he is away", ("loginctl", "enable-linger")))
-        self._do(
+            self._perform(Step("let this user's services run while he is away", ("loginctl", "enable-linger")))
+        self._perform(
             Step("let it start with the host", ("systemctl", "--user", "enable", f"{self.facts.folder}/{self._unit}")),
             Step("start it", ("systemctl", "--user", "restart", "--no-block", self._unit)),
         )
 
     def stop(self) -> None:
-        """Waits until it has ended."""
+        """Stops its replica, and waits until it has exited."""
         if self.facts.is_started and self.facts.has_systemd:
-            self._do(
+            self._perform(
                 Step("stop it", ("systemctl", "--user", "stop", self._unit)),
                 Step("let it not start with the host", ("systemctl", "--user", "disable", self._unit)),
             )
         elif self.facts.is_started:
-            self._do(Step("stop it", self._background("stop")))
+            self._perform(Step("stop it", self._background("stop")))
 
     def retire(self) -> None:
-        """Stop it, and put its data aside: no command here deletes any."""
+        """Stops its replica, and renames the data directory: `up` never deletes data."""
         self.stop()
         if self.facts.has_data:
             data = f"{self.facts.folder}/data"
             aside = f"{data}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
-            self._do(Step(f"put its data aside, as {aside}", ("mv", "-T", data, aside)))
+            self._perform(Step(f"put its data aside, as {aside}", ("mv", "-T", data, aside)))
 
-    # --- what is to be there
+    # --- the files that it should have
 
     @property
     def _library(self) -> str:
         return f"{self.facts.folder}/lib/{self.bundle.name}"
 
-    def _writes(self, placing: dict[str, str]) -> Iterator[Step]:
+    def _outdated_files(self, bootstrap: dict[str, str]) -> Iterator[Step]:
         folder = self.facts.folder
-        options = self._entry.options | {"data_dir": f"{folder}/data", "secret_file": f"{folder}/secret"} | placing
+        options = self._entry.options | {"data_dir": f"{folder}/data", "secret_file": f"{folder}/secret"} | bootstrap
         client = {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": f"{folder}/secret"}
         unit = systemd_service.user_unit(f"{folder}/bin/dthreading-server", f"{folder}/server.toml")
         for name, mode, text in (
             ("secret", "600", self._plan.secret_file.read_bytes()),
             ("server.toml", "600", systemd_service.options_text(options).encode()),
-            ("bin/dthreading", "700", self._program("dthreading.commands", client)),
-            ("bin/dthreading-server", "700", self._program("replicas.cli", self._entry.environment)),
+            ("bin/dthreading", "700", self._launcher("dthreading.commands", client)),
+            ("bin/dthreading-server", "700", self._launcher("replicas.cli", self._entry.environment)),
             (self._unit, "644", unit.encode() if self.facts.has_systemd else b""),
             ("version", "644", f"{bundle.version()}\n".encode()),
         ):
             if text and not self.has(name, text):
                 yield write(name, f"{folder}/{name}", mode, text)
 
-    def _program(self, module: str, variables: dict[str, str]) -> bytes:
+    def _launcher(self, module: str, variables: dict[str, str]) -> bytes:
         variables = {**variables, "PYTHONPATH": self._library}
         lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
         return "\n".join(["#!/bin/sh", *lines, f'exec {shlex.quote(self.facts.python)} -P -m {module} "$@"\n']).encode()
 
     def _background(self, verb: str) -> tuple[str, ...]:
-        """By any bundle that is whole: the host may have another version than this one."""
-        whole = [name for name in self.facts.libraries if "." not in name]
-        library = self._library if self.has_bundle or not whole else f"{self.facts.folder}/lib/{whole[0]}"
+        """The command that runs `background` from any complete bundle: the host may have another version."""
+        complete = [name for name in self.facts.libraries if "." not in name]
+        library = self._library if self.has_bundle or not complete else f"{self.facts.folder}/lib/{complete[0]}"
         module = f"{__package__}.background"
         return ("env", f"PYTHONPATH={library}", self.facts.python, "-P", "-m", module, verb, self.facts.folder)
 
-    # --- the way there
+    # --- running commands
 
-    def _do(self, *steps: Step) -> None:
+    def _perform(self, *steps: Step) -> None:
         try:
             for step in steps:
                 say(f"{self.name}: {step.what}")
                 self.is_changed = True
-                perform([step], self._host)
+                perform([step], self._runner)
         except StepFailed as error:
             raise StepFailed(f"{self.name}: {error}") from None
         if steps:
-            self.look()
+            self.refresh()
 
-    def _run(self, *command: str, given: bytes = b"") -> tuple[int, str]:
-        done = self._host(command, given)
+    def _run(self, *command: str, stdin: bytes = b"") -> tuple[int, str]:
+        done = self._runner(command, stdin)
         return done.returncode, done.stdout.decode(errors="replace").strip()
 
-    def _survey(self, function: str, *arguments: object) -> Any:
+    def _run_survey(self, function: str, *arguments: object) -> Any:
         call = f"import json; print(); print(json.dumps({function}(*{arguments!a})))"
         pythons = (self._entry.python,) if self._entry.python else PYTHONS
-        given = Path(survey.__file__).read_bytes() + call.encode()
-        code, said = self._run("sh", "-c", _RUN_PYTHON, "sh", *pythons, given=given)
+        stdin = Path(survey.__file__).read_bytes() + call.encode()
+        code, output = self._run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
         if code == _NO_PYTHON:
             raise StepFailed(
                 f"it has no {self._entry.python or 'Python'} of 3.11 or later: install one, or name `python`"
             )
-        if code or (found := document(said)) is None:
-            last = said.splitlines()[-1] if said else f"exit code {code}"
+        if code or (found := json_in(output)) is None:
+            last = output.splitlines()[-1] if output else f"exit code {code}"
             raise StepFailed(f"`ssh {shlex.join(self._entry.ssh)}` {'fails' if code == 255 else 'finds'}: {last}")
         return found
