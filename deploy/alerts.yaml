@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Alert rules for Prometheus, on what `dthreading-server --metrics` serves. docs/metrics.md says more of each metric.
+# Alert rules for Prometheus, on what `dthreading-server --metrics` serves. docs/metrics.md lists the metrics.
 groups:
   - name: dthreading
     rules:

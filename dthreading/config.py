@@ -80,7 +80,7 @@ SETTINGS: Final = (
     ),
     Setting(
         "patience", "DTHREADING_PATIENCE", "seconds", "2",
-        "How far a timeout is overrun while the group is silent.",
+        "How far a timed acquire overruns while the group is silent.",
     ),
     Setting(
         "secret", "DTHREADING_SECRET_FILE", "path", "~/.config/dthreading/secret",
@@ -100,7 +100,7 @@ SETTINGS: Final = (
     ),
     Setting(
         "on_lost", "", 'a callable, "interrupt" or "exit"', "only log it",
-        "What to do when the session or a hold is lost.",
+        "What to do when the session is lost, or a release is refused after it returned.",
     ),
     Setting(
         "on_deadlock", "DTHREADING_ON_DEADLOCK", "warn or raise", "warn",

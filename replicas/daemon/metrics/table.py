@@ -48,7 +48,7 @@ METRICS: Final = (
     Metric("sync_seconds", _H, (), "log syncs, or database commits"),
     Metric("database_synchronous", _G, (), "1 when commits wait for a standby"),
     Metric("database_given_back", _C, (), "times that the log's lost end was written back"),
-    Metric("database_renewed", _C, (), "times that its loss ended all sessions"),
+    Metric("database_renewed", _C, (), "times that a lost log end has ended all sessions"),
     Metric("directory_gone", _G, (), "1 when the data directory was removed or replaced"),
     Metric("disk_free_bytes", _G, (), "free space at the data directory"),
     Metric("disk_used_bytes", _G, (), "size of the data directory"),
