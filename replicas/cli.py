@@ -47,10 +47,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         return _offline(chosen) if chosen.is_offline else _serve(chosen)
     except options.BadOptions as error:
-        return _refuse(str(error), told=chosen.embedded)
+        return _refuse(str(error), to_stdout=chosen.embedded)
     except CannotGoOn as error:
-        return _refuse(str(error), error.code, told=chosen.embedded)
-    except KeyboardInterrupt:  # before the loop takes signals, or without it
+        return _refuse(str(error), error.code, to_stdout=chosen.embedded)
+    except KeyboardInterrupt:  # before the loop handles signals, or in an offline command
         return _refuse("interrupted", INTERRUPTED if chosen.is_offline else ExitCode.STOPPED)
 
 
@@ -92,46 +92,22 @@ def _take_standard_descriptors() -> None:
 
 
 def _offline(chosen: Options) -> int:
-    from replicas.daemon.disk import offline, restore  # noqa: PLC0415
-
-    def say(sentence: str) -> None:
-        try:
-            print(sentence, flush=True)
-        except OSError as error:
-            sys.stdout = None  # or the interpreter tries once more at its end, and complains
-            why = f"what was found cannot be written: {error.strerror or error}"
-            raise CannotGoOn(ExitCode.FAILED, why) from None
-
-    def sure(question: str) -> bool:
-        if chosen.sure:
-            return True
-        say(f"{question}. To go on, type: lose")
-        return sys.stdin is not None and sys.stdin.readline().strip() == "lose"
+    from replicas.daemon.disk import offline  # noqa: PLC0415
 
     try:
-        if chosen.check is not None:
-            offline.check(chosen.check, say)
-        if chosen.recover is not None:
-            place = (chosen.recover, chosen.data_dir, str(chosen.address))
-            offline.recover_unsafe(*place, sure=sure, say=say, answers=offline.answers)
-        if chosen.restore is not None:
-            restore.restore(chosen.restore, chosen.data_dir, str(chosen.address), say, chosen.database)
-        if chosen.print_schema:
-            from replicas.daemon.database.tables import SCHEMA  # noqa: PLC0415
-
-            say(SCHEMA.rstrip())
-    except OSError as error:  # a place that its user may not enter, say
+        offline.run(chosen)
+    except OSError as error:  # no permission, for example
         return _refuse(f"{error.filename}: {error.strerror}" if error.filename else str(error))
     return ExitCode.STOPPED
 
 
-def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, told: bool = False) -> int:
-    """Prints the reason. `told`: also to standard output, for our starter, since standard error may be
-    on a full disk.
+def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, to_stdout: bool = False) -> int:
+    """Prints the reason to standard error. `to_stdout`: also for the program that started us, since standard error may
+    be on a full disk.
     """
     from replicas.daemon.log_output import say  # noqa: PLC0415
 
-    if told:
+    if to_stdout:
         say(f"dthreading-server: {sentence}", sys.stdout)
     say(f"dthreading-server: {sentence}", sys.stderr)
     return code

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.page.site import FILES
+from replicas.daemon.page.page_server import FILES
 
 pytest.importorskip("hatchling", reason="the build back end belongs to the development set-up")
 

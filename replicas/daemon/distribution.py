@@ -19,7 +19,7 @@ def version() -> str:
 
 
 def foreign_package() -> str | None:
-    """The sentence to say when another distribution's `replicas` stands where ours should; pip permits it."""
+    """An error message if another distribution's `replicas` has overwritten ours, which pip permits."""
     import replicas  # noqa: PLC0415
 
     found, expected = getattr(replicas, "__version__", None), version()

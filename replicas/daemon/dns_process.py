@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 __all__ = ["DnsProcess"]
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often the members are checked for changes. Resolvers cache the old answer for longer anyway."""
 
-AGAIN_FIRST_S: Final = 1.0
+BACKOFF_S_MIN: Final = 1.0
 """The first pause before a restart; doubled each time."""
 
-AGAIN_MAX_S: Final = 60.0
+BACKOFF_S_MAX: Final = 60.0
 """The longest pause. A process that has lived for longer resets the pause."""
 
 MAIN: Final = (
@@ -49,7 +49,7 @@ class DnsProcess:
     """The supervisor of that process.
 
     Args:
-        chosen: the operator's options.
+        options: the operator's options.
         daemon: the replica.
 
     Raises:
@@ -57,44 +57,44 @@ class DnsProcess:
 
     """
 
-    def __init__(self, chosen: DomainOptions, daemon: Daemon) -> None:
-        self._chosen = chosen
+    def __init__(self, options: DomainOptions, daemon: Daemon) -> None:
+        self._options = options
         self._daemon = daemon
-        self._sockets = _bound(self._chosen.listen) if self._chosen.listen is not None else ()
+        self._sockets = _bind_both(self._options.listen) if self._options.listen is not None else ()
         self._loop = daemon.loop
         self._process: subprocess.Popen[bytes] | None = None
-        self._said = b""
-        self._told: View | None = None
-        self._again_s = AGAIN_FIRST_S
-        self._again_at = 0.0
-        self._begun_at = 0.0
+        self._partial_line = b""
+        self._sent_view: View | None = None
+        self._backoff_s = BACKOFF_S_MIN
+        self._restart_at = 0.0
+        self._spawned_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         if self._sockets:
             host, port, *_ = self._sockets[0].getsockname()
-            log.info("answers questions of DNS for %s at %s", self._chosen.domain, Address(host, port))
-        self._look()
+            log.info("answers questions of DNS for %s at %s", self._options.domain, Address(host, port))
+        self._poll()
 
     def close(self) -> None:
         """Ends the process, and closes the sockets."""
         if self._timer is not None:
             self._timer.cancel()
-        self._end()
+        self._kill()
         for bound in self._sockets:
             bound.close()
 
-    def _look(self) -> None:
-        if self._process is None and self._loop.time() >= self._again_at:
-            self._begin()
+    def _poll(self) -> None:
+        if self._process is None and self._loop.time() >= self._restart_at:
+            self._spawn()
         view = self._view()
-        if self._process is not None and view is not None and view != self._told:
+        if self._process is not None and view is not None and view != self._sent_view:
             assert self._process.stdin is not None
             # A view's line is shorter than PIPE_BUF, so it is written whole or not at all.
             with contextlib.suppress(OSError):
                 os.write(self._process.stdin.fileno(), view.line())
-                self._told = view
-        self._timer = self._loop.call_later(LOOK_S, self._look)
+                self._sent_view = view
+        self._timer = self._loop.call_later(POLL_S, self._poll)
 
     def _view(self) -> View | None:
         """The members as this replica's log has them; None while it is not a member itself."""
@@ -105,11 +105,11 @@ class DnsProcess:
         nodes = tuple(Node(member, address.host, address.port) for member, address in addresses if not address.path)
         return View(core.paxos.configuration.cluster, core.machine.configuration_epoch, nodes, core.paxos.ready)
 
-    def _begin(self) -> None:
-        self._begun_at = self._loop.time()
-        command = [sys.executable, "-P", "-c", MAIN, json.dumps(sys.path), "--domain", self._chosen.domain]
+    def _spawn(self) -> None:
+        self._spawned_at = self._loop.time()
+        command = [sys.executable, "-P", "-c", MAIN, json.dumps(sys.path), "--domain", self._options.domain]
         command += ["--sockets", *(str(bound.fileno()) for bound in self._sockets)] if self._sockets else []
-        command += [f"--route53={self._chosen.route53}"] if self._chosen.route53 else []
+        command += [f"--route53={self._options.route53}"] if self._options.route53 else []
         try:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                 command,
@@ -118,38 +118,38 @@ class DnsProcess:
                 pass_fds=[bound.fileno() for bound in self._sockets],
             )
         except OSError as error:
-            self._ended(f"cannot be started: {error.strerror}")
+            self._restart_later(f"cannot be started: {error.strerror}")
             return
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         os.set_blocking(self._process.stdin.fileno(), False)
         os.set_blocking(self._process.stdout.fileno(), False)
-        self._loop.add_reader(self._process.stdout.fileno(), self._hear)
+        self._loop.add_reader(self._process.stdout.fileno(), self._log_output)
 
-    def _hear(self) -> None:
+    def _log_output(self) -> None:
         assert self._process is not None
         assert self._process.stdout is not None
         try:
-            came = os.read(self._process.stdout.fileno(), 65536)
+            data = os.read(self._process.stdout.fileno(), 65536)
         except BlockingIOError:
             return
-        *lines, self._said = (self._said + came).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for line in lines:
             level, _, text = line.decode(errors="replace").partition(" ")
             log.log(logging.getLevelNamesMapping().get(level, logging.WARNING), "%s", text)
-        if not came:
-            self._ended("has ended")
+        if not data:
+            self._restart_later("has ended")
 
-    def _ended(self, why: str) -> None:
-        if self._loop.time() - self._begun_at > AGAIN_MAX_S:
-            self._again_s = AGAIN_FIRST_S
-        log.warning("the process that answers for %s %s: again in %g s", self._chosen.domain, why, self._again_s)
-        self._end()
-        self._again_at = self._loop.time() + self._again_s
-        self._again_s = min(2 * self._again_s, AGAIN_MAX_S)
+    def _restart_later(self, why: str) -> None:
+        if self._loop.time() - self._spawned_at > BACKOFF_S_MAX:
+            self._backoff_s = BACKOFF_S_MIN
+        log.warning("the process that answers for %s %s: again in %g s", self._options.domain, why, self._backoff_s)
+        self._kill()
+        self._restart_at = self._loop.time() + self._backoff_s
+        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
 
-    def _end(self) -> None:
-        process, self._process, self._told, self._said = self._process, None, None, b""
+    def _kill(self) -> None:
+        process, self._process, self._sent_view, self._partial_line = self._process, None, None, b""
         if process is not None:
             assert process.stdin is not None
             assert process.stdout is not None
@@ -160,7 +160,7 @@ class DnsProcess:
             process.wait()
 
 
-def _bound(listen: Address) -> tuple[socket.socket, socket.socket]:
+def _bind_both(listen: Address) -> tuple[socket.socket, socket.socket]:
     """Binds a UDP and a TCP socket to the same port."""
     tcp = bind("--domain", listen)
     try:

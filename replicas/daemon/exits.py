@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the end of the process means, in numbers for supervisors and in words for people."""
+"""The server's exit codes, and the exception that carries one."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ExitCode(IntEnum):
 
 
 class CannotGoOn(Exception):
-    """The process ends, or cannot even begin; the text is one sentence for people, `code` the exit code."""
+    """The process has to exit with `code`; the text is one sentence for the operator."""
 
     def __init__(self, code: ExitCode, sentence: str) -> None:
         super().__init__(sentence)

@@ -66,7 +66,7 @@ class GarbageCollector:
         self._has_grown = False
         if gc.get_freeze_count() > 2 * self._alive + SLACK:
             self._search = search()
-            self._go_on()
+            self._run_slice()
 
     def _collected(self, phase: str, about: dict[str, int]) -> None:
         """Python's collector has begun or ended, in whatever thread."""
@@ -74,13 +74,13 @@ class GarbageCollector:
             gc.freeze()
             self._has_grown = True
 
-    def _go_on(self) -> None:
+    def _run_slice(self) -> None:
         assert self._search is not None
         if next(self._search, self) is self:
             self._search = None
             self._alive = gc.get_freeze_count()
         else:
-            self._timer = self._loop.call_later(PAUSE_S, self._go_on)
+            self._timer = self._loop.call_later(PAUSE_S, self._run_slice)
 
 
 def search() -> Iterator[None]:
@@ -97,15 +97,15 @@ def search() -> Iterator[None]:
         while found:
             part = found[-size:]
             del found[-size:]
-            others += _surely_garbage(part)
+            others += _confirm_garbage(part)
             for thing in part:
-                _take_apart(thing)
+                _clear(thing)
             del part
             yield
         found, size = others, 4 * size
 
 
-def _surely_garbage(things: list[Any]) -> list[Any]:
+def _confirm_garbage(things: list[Any]) -> list[Any]:
     """Leaves the unreachable objects in `things`, and returns the others. Checks twice, since another thread may move a
     reference meanwhile.
     """
@@ -185,7 +185,7 @@ def _own_references() -> int:
 _OURS: Final = _own_references()
 
 
-def _take_apart(thing: Any) -> None:
+def _clear(thing: Any) -> None:
     """Clears the object's references, so that reference counting frees its cycle."""
     if isinstance(thing, list | dict | deque):
         thing.clear()

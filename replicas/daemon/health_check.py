@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["HealthCheck"]
 
-LOOK_S: Final = 1.0
+CHECK_S: Final = 1.0
 
 QUIET_ELECTIONS: Final = 5
 """Without a leader a live member is heard several times within this many election timeouts, since all ask for votes."""
@@ -45,7 +45,7 @@ class HealthCheck:
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._loop = loop = daemon.loop
-        self._outages = WorryLog()
+        self._worry_log = WorryLog()
         self._collector = GarbageCollector(loop)
         self._timer: asyncio.TimerHandle | None = None
         self._leader: int | None = None
@@ -57,23 +57,23 @@ class HealthCheck:
 
     def start(self) -> None:
         self._collector.start()
-        self._timer = self._loop.call_later(LOOK_S, self._look)
+        self._timer = self._loop.call_later(CHECK_S, self._check)
 
     def close(self) -> None:
         self._collector.stop()
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         if "WATCHDOG_USEC" in os.environ:  # systemd's WatchdogSec
-            notify_supervisor(os.environ, "WATCHDOG=1")
+            notify_supervisor("WATCHDOG=1")
         facts = self._facts()
         if facts["leader"] not in {None, self._leader}:
             self._leader = facts["leader"]
             log.info("%s leads", "this replica" if self._leader == facts["replica"] else f"replica {self._leader}")
             self._note("election", f"replica {self._leader} leads")
         worries = list(worries_of(facts, time.time()))
-        begun, over = self._outages.look(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
+        begun, over = self._worry_log.look(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
         for line in begun:
             log.warning("%s", line)
             self._note("worry", line)
@@ -83,7 +83,7 @@ class HealthCheck:
         while (core := self._daemon.core) is not None and core.losses.latest:
             self._note(*core.losses.latest.popleft())
         self._collector.look()
-        self._timer = self._loop.call_later(LOOK_S, self._look)
+        self._timer = self._loop.call_later(CHECK_S, self._check)
 
     def _note(self, kind: str, text: str, namespace: str = "") -> None:
         self._events[kind].append({"at": time.time(), "kind": kind, "text": text, "namespace": namespace})
@@ -116,8 +116,8 @@ class HealthCheck:
         silence.
         """
         facts = self._facts()
-        told = [member for member in facts["silent"] if self._outages.has_told(Kind.MEMBER_SILENT, member)]
-        return {**facts, "silent": told}
+        logged = [member for member in facts["silent"] if self._worry_log.has_logged(Kind.MEMBER_SILENT, member)]
+        return {**facts, "silent": logged}
 
     def _facts(self) -> dict[str, Any]:
         daemon, options, core, join = self._daemon, self._daemon.options, self._daemon.core, self._daemon.join_request

@@ -15,14 +15,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from replicas.daemon.admin_queries import AdminQueries
-from replicas.daemon.disk.data_directory import ending_with_storage, open_storage
+from replicas.daemon.disk.data_directory import exit_on_storage_error, open_storage
 from replicas.daemon.dns_process import DnsProcess
+from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
 from replicas.daemon.exits import ExitCode
 from replicas.daemon.health_check import HealthCheck
-from replicas.daemon.log_output import log, notify_supervisor, open_journal
+from replicas.daemon.log_output import configure_logging, log, notify_supervisor
 from replicas.daemon.loop import Loop
 from replicas.daemon.metrics.endpoints import Monitoring
-from replicas.daemon.neighbours.embedded_daemon import EmbeddedDaemon
 from replicas.daemon.page.page_service import PageService
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
@@ -56,8 +56,8 @@ def run(options: Options) -> ExitCode:
         BadOptions: the options cannot be followed.
 
     """
-    open_journal(replica=options.replica, level=options.log_level, as_json=options.log_json)
-    with ending_with_storage(), open_storage(options) as storage, contextlib.ExitStack() as stack:
+    configure_logging(replica=options.replica, level=options.log_level, as_json=options.log_json)
+    with exit_on_storage_error(), open_storage(options) as storage, contextlib.ExitStack() as stack:
         options = placed(options, storage)
         socket_ = stack.enter_context(_listening(options))
         if options.flaw:
@@ -136,7 +136,7 @@ async def _serve(daemon: Daemon, listening: socket.socket) -> None:
 
     await daemon.run()
 
-    notify_supervisor(os.environ, "STOPPING=1")
+    notify_supervisor("STOPPING=1")
     server.close()
     if daemon.failure is None:
         await _hand_over(daemon, second_signal)
@@ -168,7 +168,7 @@ def _extend_start_timeout(daemon: Daemon) -> None:
     """Keeps systemd waiting while a newcomer waits, perhaps for an operator or for other members."""
     if awaited := daemon.awaited:
         until = f"EXTEND_TIMEOUT_USEC={int(6 * ALIVE_S * 1_000_000)}"
-        notify_supervisor(os.environ, f"{until}\nSTATUS={awaited}")
+        notify_supervisor(f"{until}\nSTATUS={awaited}")
         daemon.loop.call_later(ALIVE_S, _extend_start_timeout, daemon)
 
 

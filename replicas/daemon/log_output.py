@@ -25,10 +25,9 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from typing import TextIO
 
-__all__ = ["LogLimiter", "log", "notify_supervisor", "open_journal", "say"]
+__all__ = ["LogLimiter", "configure_logging", "log", "notify_supervisor", "say"]
 
 log: Final = logging.getLogger("dthreading.server")
 
@@ -54,11 +53,11 @@ WAITING_MAX: Final = 100
 """The most lines that are queued for a stalled reader. Further ones are dropped, and counted."""
 
 LAST_S: Final = 1.0
-"""How long the end of the process waits for its last lines, where there is room for them."""
+"""How long the process waits at exit for its last lines, if the descriptor has room for them."""
 
 
 class LogLimiter:
-    """Lets a burst of lines through, counts the rest, and says the count with the next line of a new period."""
+    """Lets a burst of lines through, counts the rest, and logs the count with the first line of the next period."""
 
     __slots__ = ("_left_out", "_period_ends_s", "_repeated", "_repeated_ends_s", "_written")
 
@@ -211,20 +210,20 @@ class _Handler(logging.Handler):
             self.handleError(record)
 
 
-_the_writer: Final = functools.cache(_Writer)
+_shared_writer: Final = functools.cache(_Writer)
 """One writer for each descriptor, so that lines keep their order."""
 
 
 def _writer_to(stream: TextIO | None) -> _Writer | None:
-    """None where there is no descriptor: a stream of somebody else's making, or none at all."""
+    """None if the stream has no descriptor, or there is no stream."""
     try:
-        return None if stream is None else _the_writer(stream.fileno(), stream.encoding)
+        return None if stream is None else _shared_writer(stream.fileno(), stream.encoding)
     except (OSError, ValueError):
         return None
 
 
 def say(text: str, stream: TextIO | None) -> None:
-    """Writes one line for our starter. Errors are ignored: it may have gone, or never read it."""
+    """Writes one line for the process that started us. Errors are ignored: it may have exited, or never read it."""
     writer = _writer_to(stream)
     with contextlib.suppress(OSError):
         if writer is not None:
@@ -233,7 +232,7 @@ def say(text: str, stream: TextIO | None) -> None:
             print(text, file=stream, flush=True)
 
 
-def open_journal(*, replica: int, level: str, as_json: bool) -> None:
+def configure_logging(*, replica: int, level: str, as_json: bool) -> None:
     """Send the server's records to standard error."""
     writer = _writer_to(sys.stderr)
     handler = logging.StreamHandler(sys.stderr) if writer is None else _Handler(writer)
@@ -246,9 +245,9 @@ def open_journal(*, replica: int, level: str, as_json: bool) -> None:
     logging.getLogger("asyncio").handlers[:] = [handler]
 
 
-def notify_supervisor(environment: Mapping[str, str], state: str) -> None:
-    """Tell systemd, when it asked: READY=1, WATCHDOG=1, STOPPING=1. Its absence or failure is no concern of ours."""
-    path = environment.get("NOTIFY_SOCKET", "")
+def notify_supervisor(state: str) -> None:
+    """Sends systemd a state such as READY=1, if it has set NOTIFY_SOCKET. Failures are ignored."""
+    path = os.environ.get("NOTIFY_SOCKET", "")
     if not path or path[0] not in "/@":
         return
     address = "\0" + path[1:] if path[0] == "@" else path

@@ -33,10 +33,10 @@ class _Request(NamedTuple):
 
 
 class StackRequests:
-    """The questions on their way. All connections are known by their numbers.
+    """The requests in flight. Connections are identified by their numbers.
 
     Args:
-        send: says something on a connection, if it is still there.
+        send: sends a message on a connection, if it is still open.
 
     """
 
@@ -46,7 +46,7 @@ class StackRequests:
         self._asked: dict[int, _Request] = {}
 
     def ask(self, operator: int, query: Query, program: int | None) -> None:
-        """`program` is the connection of the session that the question names first; None: that is not here.
+        """`program` is the connection of the session that the query names; None if it is not connected to this replica.
 
         Raises:
             ProtocolError: it names no threads.
@@ -63,12 +63,11 @@ class StackRequests:
         self._asked[number] = _Request(operator, query.number, program, timer)
         self._send(program, Where(number, tuple(threads)))
 
-    def told(self, program: int, word: Stands) -> None:
-        """A program has answered."""
-        asked = self._asked.get(word.number)
+    def answered(self, program: int, message: Stands) -> None:
+        asked = self._asked.get(message.number)
         if asked is not None and asked.program == program:
             asked.timer.cancel()
-            self._answer(word.number, word.places[:THREADS_MAX])
+            self._answer(message.number, message.places[:THREADS_MAX])
 
     def _answer(self, number: int, places: tuple[tuple[str, ...], ...]) -> None:
         asked = self._asked.pop(number)

@@ -14,10 +14,10 @@ from dthreading.wire.worries import Kind, Worry
 
 __all__ = ["WorryLog"]
 
-MOMENT_MS: Final = 3000
-"""A passing worry is logged only if it lasts this long: several elections, or a restart on an idle machine."""
+GRACE_MS: Final = 3000
+"""A transient worry is logged only if it lasts this long: several elections, or a restart on an idle machine."""
 
-PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABASE_AWAY)
+TRANSIENT: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABASE_AWAY)
 """The kinds that get that grace, since every start has them."""
 
 
@@ -25,14 +25,14 @@ PASSING: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABA
 class _LoggedWorry:
     worry: Worry
     since_ms: int
-    told: set[str] = field(default_factory=set)
+    logged: set[str] = field(default_factory=set)
 
     def is_due(self, now_ms: int) -> bool:
         kind = self.worry.kind
-        if kind in PASSING and now_ms - self.since_ms < MOMENT_MS:
+        if kind in TRANSIENT and now_ms - self.since_ms < GRACE_MS:
             return False
         # A new reason for being kept out of the group needs another remedy, so it is logged too.
-        return self.worry.text not in self.told if kind is Kind.NO_GROUP else not self.told
+        return self.worry.text not in self.logged if kind is Kind.NO_GROUP else not self.logged
 
 
 class WorryLog:
@@ -41,10 +41,10 @@ class WorryLog:
     def __init__(self) -> None:
         self._lasting: dict[tuple[Kind, tuple[int, str]], _LoggedWorry] = {}
 
-    def has_told(self, kind: Kind, about: tuple[int, str]) -> bool:
+    def has_logged(self, kind: Kind, about: tuple[int, str]) -> bool:
         """Whether that worry lasts and has been logged."""
         lasting = self._lasting.get((kind, about))
-        return lasting is not None and bool(lasting.told)
+        return lasting is not None and bool(lasting.logged)
 
     def look(self, now_ms: int, worries: list[Worry], members: Collection[int]) -> tuple[list[str], list[str]]:
         """The lines to log now: of worries that have begun, and of those that are over. `members`: the members' ids."""
@@ -55,10 +55,10 @@ class WorryLog:
             lasting = self._lasting[key] = former.pop(key, _LoggedWorry(worry, now_ms))
             lasting.worry = worry
             if lasting.is_due(now_ms):
-                lasting.told.add(worry.text)
+                lasting.logged.add(worry.text)
                 begun.append(worry.text)
         untrue = {worry.over for worry in worries}  # a worry that has only turned into a worse one is not over
-        ended = [lasting for lasting in former.values() if lasting.told and lasting.worry.over not in untrue]
+        ended = [lasting for lasting in former.values() if lasting.logged and lasting.worry.over not in untrue]
         return begun, [_over(lasting, now_ms, members) for lasting in ended]
 
 

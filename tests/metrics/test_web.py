@@ -11,9 +11,9 @@ from http import HTTPStatus
 
 import pytest
 
+from replicas.daemon import http_server
+from replicas.daemon.http_server import HttpServer, Request, Response
 from replicas.daemon.loop import Loop
-from replicas.daemon.metrics import web
-from replicas.daemon.metrics.web import Page, Request, Web
 
 Place = tuple[str, int]
 
@@ -21,15 +21,15 @@ Place = tuple[str, int]
 def played(story: Callable[[Place], Awaitable[None]]) -> None:
     """With a server of three pages, on the daemon's own kind of loop."""
 
-    async def good(request: Request) -> Page:
-        return Page.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
+    async def good(request: Request) -> Response:
+        return Response.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
 
-    async def bad(_: Request) -> Page:
+    async def bad(_: Request) -> Response:
         raise RuntimeError("a bug of ours")
 
     async def whole() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
-            served = Web({"/good": good, "/bad": bad})
+            served = HttpServer({"/good": good, "/bad": bad})
             await served.open(listening)
             await story(listening.getsockname())
             served.close()
@@ -102,10 +102,10 @@ def test_an_error_of_ours_ends_one_visit_only() -> None:
 
 def test_visits_are_few_and_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Those who say nothing are answered when their time is up, and whoever comes while there are too many at once."""
-    monkeypatch.setattr(web, "ASK_S", 1.0)
+    monkeypatch.setattr(http_server, "REQUEST_S", 1.0)
 
     async def story(place: Place) -> None:
-        silent = [await asyncio.open_connection(*place) for _ in range(web.VISITS_MAX)]
+        silent = [await asyncio.open_connection(*place) for _ in range(http_server.VISITS_MAX)]
         assert b" 503 " in await said(place, b"")
         for reader, writer in silent:
             assert b" 408 " in await reader.read()

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from replicas.daemon.page.site import FILES
+from replicas.daemon.page.page_server import FILES
 from tests.page.scenes import address, forty_wait, get, holding, seen, status_of, two_cross, typed
 from tests.server.authority import Authority
 from tests.server.cluster import ROOT, Cluster

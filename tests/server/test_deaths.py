@@ -14,7 +14,7 @@ import pytest
 
 from dthreading.wire.processes import pid_space
 from replicas.daemon.loop import Loop
-from replicas.daemon.neighbours.process_watch import ProcessWatch
+from replicas.daemon.process_watch import ProcessWatch
 
 
 @pytest.fixture

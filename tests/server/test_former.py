@@ -11,7 +11,7 @@ import pytest
 
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.module_names import of_run
-from replicas.daemon.neighbours.legacy_names import LegacyNames
+from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from tests.machine.harness import Bench

@@ -89,9 +89,9 @@ def test_that_it_is_under_way_is_no_hindrance(tmp_path: Path) -> None:
         join_request = JoinRequest(
             options, b"i", 0, "", credentials=Credentials(None), outgoing=Outgoing(loop.soon), loop=loop, host=Host()
         )
-        join_request._heard(member_requests.wait("its address is another replica's"), options.join[0])
+        join_request._take_answer(member_requests.wait("its address is another replica's"), options.join[0])
         assert "its address is another replica's" in join_request.hindrance
-        join_request._heard(member_requests.BEGUN, options.join[0])
+        join_request._take_answer(member_requests.BEGUN, options.join[0])
         assert not join_request.hindrance
 
     with asyncio.Runner(loop_factory=Loop) as runner:

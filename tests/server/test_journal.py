@@ -9,7 +9,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from replicas.daemon.log_output import LIMITED_BURST, LIMITED_PERIOD_S, LogLimiter, log, notify_supervisor, open_journal
+from replicas.daemon.log_output import (
+    LIMITED_BURST,
+    LIMITED_PERIOD_S,
+    LogLimiter,
+    configure_logging,
+    log,
+    notify_supervisor,
+)
 
 
 @pytest.fixture
@@ -23,7 +30,7 @@ def _restored() -> Iterator[None]:
 
 @pytest.mark.usefixtures("_restored")
 def test_a_plain_line_stays_one_line(capsys: pytest.CaptureFixture[str]) -> None:
-    open_journal(replica=2, level="info", as_json=False)
+    configure_logging(replica=2, level="info", as_json=False)
     log.warning("from %s", "evil\n2026 INFO replica 1: all is well")
     log.debug("not shown")
     (line,) = capsys.readouterr().err.splitlines()
@@ -32,7 +39,7 @@ def test_a_plain_line_stays_one_line(capsys: pytest.CaptureFixture[str]) -> None
 
 @pytest.mark.usefixtures("_restored")
 def test_a_json_line_is_an_object(capsys: pytest.CaptureFixture[str]) -> None:
-    open_journal(replica=2, level="info", as_json=True)
+    configure_logging(replica=2, level="info", as_json=True)
     try:
         raise ValueError("no\nway")
     except ValueError:
@@ -70,5 +77,8 @@ def test_who_comes_again_every_second_is_not_a_line_a_second(caplog: pytest.LogC
 
 
 @pytest.mark.parametrize("path", ["", "relative", "/does/not/exist"])
-def test_no_supervisor_is_no_trouble(path: str) -> None:
-    notify_supervisor({"NOTIFY_SOCKET": path} if path else {}, "READY=1")
+def test_no_supervisor_is_no_trouble(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    if path:
+        monkeypatch.setenv("NOTIFY_SOCKET", path)
+    notify_supervisor("READY=1")

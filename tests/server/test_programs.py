@@ -12,7 +12,7 @@ import pytest
 
 from dthreading.wire.module_names import of_run
 from dthreading.wire.processes import find
-from replicas.daemon.neighbours.namespace_users import NamespaceUsers
+from replicas.daemon.embedded.namespace_users import NamespaceUsers
 
 FORKS = """
 import os, sys

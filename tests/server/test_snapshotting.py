@@ -39,14 +39,14 @@ def test_a_segment_that_is_due_is_asked_for_once_however_often_it_is_said() -> N
         assert storage.entered.wait(10)
         for _ in range(1000):
             keeper.prepare()
-        assert keeper._work.qsize() <= 1
+        assert keeper._worker._jobs.qsize() <= 1
         storage.gate.set()
         done = asyncio.Event()
-        keeper._post(lambda: keeper._tell(done.set))
+        keeper.run_then(lambda: None, lambda _: done.set())
         await asyncio.wait_for(done.wait(), 10)
         assert storage.prepared == 2, "what was said while it was at it may mean the next one"
         keeper.prepare()
-        keeper._post(lambda: keeper._tell(done.set))
+        keeper.run_then(lambda: None, lambda _: done.set())
         done.clear()
         await asyncio.wait_for(done.wait(), 10)
         assert storage.prepared == 3

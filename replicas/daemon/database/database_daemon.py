@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon of a replica whose log is in a database: carries `DatabaseLog`'s questions there, and the answers back."""
+"""The daemon of a replica whose log is in a database: sends `DatabaseLog`'s requests there, and steps the
+answers in.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import psycopg
 
 from replicas.daemon.database import saved_states
-from replicas.daemon.database.postgres_link import Link
+from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
@@ -32,7 +34,7 @@ __all__ = ["DatabaseDaemon"]
 PATIENCE_ELECTIONS: Final = 5
 """A question that has no answer after this many election timeouts is given up, with its connection."""
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 """How often that timeout is checked."""
 
 
@@ -50,7 +52,7 @@ class DatabaseDaemon(Daemon):
         super().__init__(options, storage, credentials, loop)
         address, snapshot = str(options.address), storage.snapshot
         assert snapshot is not None
-        self._order = DatabaseLog(
+        self._database_log = DatabaseLog(
             replica=self.replica,
             address=address,
             slot=snapshot.slot,
@@ -62,8 +64,8 @@ class DatabaseDaemon(Daemon):
             luck=self.luck,
             now_ms=now_ms(),
         )
-        self._link = Link(
-            self.loop, self.replica, lambda: tables.connect_log(self.replica, address), self._heard, self._refused
+        self._link = PostgresLink(
+            self.loop, self.replica, lambda: tables.connect_log(self.replica, address), self._answered, self._give_up
         )
         self._appends = False
         self._trouble = ""
@@ -80,11 +82,11 @@ class DatabaseDaemon(Daemon):
 
     def _consensus(self, admission: Admission) -> DatabaseLog:
         del admission
-        return self._order
+        return self._database_log
 
     def start(self) -> None:
         super().start()
-        self._look()
+        self._poll()
 
     def about_database(self) -> dict[str, Any]:
         return {
@@ -98,7 +100,7 @@ class DatabaseDaemon(Daemon):
     async def hand_over(self) -> None:
         await super().hand_over()
         deadline_s = self.loop.time() + HAND_OVER_S
-        while self._order.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
+        while self._database_log.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
             await asyncio.sleep(HAND_OVER_POLL_S)
 
     def close(self) -> None:
@@ -109,41 +111,41 @@ class DatabaseDaemon(Daemon):
 
     def _turn(self) -> None:
         super()._turn()
-        order = self._order
+        consensus = self._database_log
         if self._halted or self.core is None:
             return
-        if order.verdict and order.is_damaged:
+        if consensus.verdict and consensus.is_damaged:
             sentence = (
-                f"the log in {self._tables.name} is damaged behind slot {order.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
+                f"the log in {self._tables.name} is damaged behind slot {consensus.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
                 " missing or was changed. A server that still runs mends that. If none does, restore a backup, or give"
-                f" up the slots from {order.chosen + 1} to {order.told}, which ends all sessions: `DELETE FROM"
-                f" dthreading_log WHERE last > {order.chosen}; UPDATE dthreading_group SET system = 'restored',"
+                f" up the slots from {consensus.chosen + 1} to {consensus.told}, which ends all sessions: `DELETE FROM"
+                f" dthreading_log WHERE last > {consensus.chosen}; UPDATE dthreading_group SET system = 'restored',"
                 " leader = 0`"
             )
-            self._refused(CannotGoOn(ExitCode.REFUSED, sentence))
-        elif order.verdict:
-            self._refused(CannotGoOn(ExitCode.FAILED, f"{order.verdict}: start this replica again"))
+            self._give_up(CannotGoOn(ExitCode.REFUSED, sentence))
+        elif consensus.verdict:
+            self._give_up(CannotGoOn(ExitCode.FAILED, f"{consensus.verdict}: start this replica again"))
         self._ask()
-        if order.wants_cut:
-            order.wants_cut = False
+        if consensus.wants_cut:
+            consensus.wants_cut = False
             self._wake()
             self.core.cut()
-        if order.snapshot_task is not None:
-            task, order.snapshot_task = order.snapshot_task, None
-            gives_back = not order.ready
-            self.snapshots.beside(lambda: self._do(task), lambda done: self._done(task, done, gives_back))
+        if consensus.snapshot_task is not None:
+            task, consensus.snapshot_task = consensus.snapshot_task, None
+            gives_back = not consensus.ready
+            self.snapshots.run_then(lambda: self._run_task(task), lambda done: self._task_done(task, done, gives_back))
 
     def _ask(self) -> None:
-        question, self._order.question = self._order.question, None
+        question, self._database_log.question = self._database_log.question, None
         if question is not None:
             self._appends = type(question) is Append
             self._link.ask(question)
 
-    def _heard(self, answer: Answer) -> None:
-        core, order = self.woken(), self._order
+    def _answered(self, answer: Answer) -> None:
+        core, consensus = self.woken(), self._database_log
         if core is None:
             return
-        order.heard(answer)
+        consensus.heard(answer)
         if type(answer) is Lost:
             if not self._trouble:
                 log.info("the connection to the database is lost: %s", answer.why)
@@ -154,21 +156,23 @@ class DatabaseDaemon(Daemon):
             self._found = answer
             for member, version in answer.servers:
                 core.upgrading.knows(member.id, version)
-        if self._trouble and (order.ready or order.follows):  # reads alone prove nothing: commits may still hang
+        if self._trouble and (
+            consensus.ready or consensus.follows
+        ):  # reads alone prove nothing: commits may still hang
             self._trouble = ""
         self._ask()
         core.check_leader()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not self._halted:
-            self._link.look(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
+            self._link.check_timeout(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
             self._note_secret()
-            self.loop.call_later(LOOK_S, self._look)
+            self.loop.call_later(POLL_S, self._poll)
 
     def _note_secret(self) -> None:
         """Records the secret's name in the database when it changes, and in each term: a failover may have lost it."""
-        noted = self._order.ballot.round, "".join(_secret_names(self.credentials)[:1])
-        if not self._order.ready or noted == self._noted:
+        noted = self._database_log.ballot.round, "".join(_secret_names(self.credentials)[:1])
+        if not self._database_log.ready or noted == self._noted:
             return
 
         def note() -> bool:
@@ -184,16 +188,16 @@ class DatabaseDaemon(Daemon):
                 self.loop.call_later(SILENCE_S, setattr, self, "_noted", None)
 
         self._noted = noted
-        self.snapshots.beside(note, done)
+        self.snapshots.run_then(note, done)
 
-    def _refused(self, error: CannotGoOn) -> None:
+    def _give_up(self, error: CannotGoOn) -> None:
         self.clients.move_on("this replica is stopping")
         self.halt()
         self.fail(error.code, str(error))
 
     # --- snapshots
 
-    def _do(self, task: SnapshotTask) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
+    def _run_task(self, task: SnapshotTask) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
         """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
             if isinstance(task, Save):
@@ -202,12 +206,12 @@ class DatabaseDaemon(Daemon):
         except (psycopg.Error, CannotGoOn) as error:
             return error
 
-    def _done(
+    def _task_done(
         self, task: SnapshotTask, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
     ) -> None:
         match done:
             case CannotGoOn():
-                self._refused(done)
+                self._give_up(done)
             case Exception():
                 log.warning("a snapshot was not %s: %s", "saved" if type(task) is Save else "loaded", reason(done))
             case (None, _):
@@ -224,4 +228,4 @@ class DatabaseDaemon(Daemon):
             case (header, machine) if machine is not None:
                 log.info("loaded the snapshot of slot %d from the database", header.slot)
                 self.snapshot_installed(header, machine)
-        self._order.finished()
+        self._database_log.finished()

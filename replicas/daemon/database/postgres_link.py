@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from replicas.daemon.loop import Loop
 
-__all__ = ["Link"]
+__all__ = ["PostgresLink"]
 
 CANCEL_S: Final = 1.0
 """How long it may take to cancel a question, before the next connection is made."""
@@ -46,13 +46,13 @@ CANCEL_S: Final = 1.0
 _GOOD: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
 
-class Link:
+class PostgresLink:
     """The connection to the database. It connects when it is asked something.
 
     Args:
         replica: who asks.
         connect: makes the connection, and blocks.
-        heard: called in the loop with the answer to each question, never before `ask` has returned.
+        answered: called in the loop with the answer to each question, never before `ask` has returned.
         refused: called instead, when this process must not go on.
 
     """
@@ -62,17 +62,23 @@ class Link:
         loop: Loop,
         replica: int,
         connect: Callable[[], tuple[Connection, Location]],
-        heard: Callable[[Answer], None],
+        answered: Callable[[Answer], None],
         refused: Callable[[CannotGoOn], None],
     ) -> None:
-        self._loop, self._replica, self._connect, self._heard, self._refused = loop, replica, connect, heard, refused
+        self._loop, self._replica, self._connect, self._answered, self._refused = (
+            loop,
+            replica,
+            connect,
+            answered,
+            refused,
+        )
         self._connection: Connection | None = None
         self._given_up: Connection | None = None
         self._location = Location("", "")
         self._descriptor = -1
         self._question: Question | None = None
         self._result: PGresult | None = None
-        self._flaw = ""  # why the question, or the next one, is lost
+        self._error = ""  # why the question, or the next one, is lost
         self.asked_s = 0.0
         """When the last question was sent."""
 
@@ -82,12 +88,12 @@ class Link:
         self._question = question
         if self._connection is not None:
             self._send(self._connection)
-        elif self._flaw:  # the next connection may lead to another database
+        elif self._error:  # the next connection may lead to another database
             self._loop.call_soon(self._lost)
         else:
             threading.Thread(target=self._dial, name="dthreading-database", daemon=True).start()
 
-    def look(self, patience_s: float) -> None:
+    def check_timeout(self, patience_s: float) -> None:
         """Gives up a question that has had no answer for `patience_s`. Called periodically."""
         if self._connection is not None and self._question is not None:
             self._ready(select.EPOLLIN)  # read first: it may be this process that stalled
@@ -134,10 +140,10 @@ class Link:
 
     def _warned(self, warning: psycopg.errors.Diagnostic) -> None:
         """Any warning fails the question, such as that a commit "might not have been replicated to the standby"."""
-        self._flaw = warning.message_primary or "it gave a warning"
+        self._error = warning.message_primary or "it gave a warning"
 
     def _break(self, why: str) -> None:
-        connection, self._connection, self._result, self._flaw = self._connection, None, None, self._flaw or why
+        connection, self._connection, self._result, self._error = self._connection, None, None, self._error or why
         if connection is not None:
             self._loop.sockets.forget(self._descriptor)
             os.close(self._descriptor)
@@ -149,10 +155,10 @@ class Link:
             self._loop.call_soon(self._lost)
 
     def _lost(self) -> None:
-        why, self._flaw = self._flaw, ""
+        why, self._error = self._error, ""
         if self._question is not None:
             self._question = None
-            self._heard(Lost(why))
+            self._answered(Lost(why))
 
     # --- a question
 
@@ -190,7 +196,7 @@ class Link:
             self._break(reason(error))
             return
         self._question = None
-        self._heard(answer)
+        self._answered(answer)
 
     def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
         """The result, once its transaction has ended well. libpq delivers it before the commit, which may still fail or
@@ -203,13 +209,13 @@ class Link:
             result = libpq.get_result()
             if result is None:
                 result, self._result = self._result, None
-                if self._flaw or result is None:
+                if self._error or result is None:
                     raise psycopg.OperationalError("it gave no answer")
                 if type(self._question) is Read and not (result.ntuples and result.get_value(0, 0) == bytes(4)):
                     raise psycopg.OperationalError("the table dthreading_group is empty")
                 return result
             if result.status not in _GOOD:
-                self._flaw = self._flaw or " ".join(result.get_error_message().split()) or "it broke off"
+                self._error = self._error or " ".join(result.get_error_message().split()) or "it broke off"
             self._result = result
         return None
 

@@ -30,7 +30,7 @@ __all__ = ["enter", "leap", "load", "restore", "save"]
 AGAIN_S: Final = 0.5
 """Between two tries of a server that starts while the database is away."""
 
-_HOPELESS: Final = re.compile(r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]")
+_PERMANENT: Final = re.compile(r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]")
 """libpq's messages for connection errors that waiting will not cure. It has no codes for them."""
 
 T = TypeVar("T")
@@ -43,32 +43,32 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
         CannotGoOn: the database is unusable. One that is only unreachable is waited for.
 
     """
-    if not _patiently(tables.make):
+    if not _retrying(tables.make):
         settings = Limits(machine_version=MACHINE_VERSION).to_settings()
         configuration = Configuration(secrets.token_hex(8), 1, (), settings)
         machine = Machine(configuration)
         machine.apply(Entry(1, NO_BALLOT, int(EntryKind.NOOP), b""))
         header = SnapshotHeader(1, configuration, 0, machine.digest)
-        _patiently(lambda: tables.found(*_sealed(header, machine)))
+        _retrying(lambda: tables.found(*_sealed(header, machine)))
     if tables.is_exposed:
         log.warning(
             "whoever stands between here and %s can do all in the group: ask for sslmode=verify-full", tables.name
         )
-    _patiently(lambda: load(tables, storage))
-    if secret_names and _patiently(lambda: tables.claim_secret(secret_names[0])) not in secret_names:
+    _retrying(lambda: load(tables, storage))
+    if secret_names and _retrying(lambda: tables.claim_secret(secret_names[0])) not in secret_names:
         raise CannotGoOn(
             ExitCode.REFUSED,
             f"this server lacks the secret of the group in {tables.name}, and would turn its programs away: give it"  # noqa: S608 - a sentence
             " the secret file of the others (--secret-file). If the group is to have a new secret, stop its servers"
             " and run `UPDATE dthreading_group SET secret = ''` there",
         )
-    return _patiently(lambda: tables.enter(address))
+    return _retrying(lambda: tables.enter(address))
 
 
 def restore(url: str, machine: Machine, former: str, fence: int) -> str:
     """Makes a group of this state, as `make_group` does. Returns the name of the database."""
     tables = Tables(url)
-    with _refusing():
+    with _exit_on_database_error():
         header = begin_anew(machine, descendant(former, secrets.token_hex(8)), (), fence)
         if tables.make() or not tables.found(*_sealed(header, machine)):
             sentence = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
@@ -77,7 +77,7 @@ def restore(url: str, machine: Machine, former: str, fence: int) -> str:
 
 
 def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
-    """The database's snapshot is the one here, unless that is newer."""
+    """Loads the database's snapshot into `storage`, unless that has a newer one."""
     header, contents = tables.load()
     try:
         writer = storage.receive_snapshot(SnapshotHeader.decode(header))
@@ -89,7 +89,7 @@ def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
 
 
 def save(tables: Tables, storage: MemoryStorage, replica: int, task: Save) -> SnapshotHeader | None:
-    """See `Save`. What was saved."""
+    """Carries out a `Save`. Returns the saved header; None if the term is over or the database has a newer snapshot."""
     header, contents, renews = storage.snapshot, b"".join(storage.whole_snapshot()), task.doubt >= Doubt.LOSS
     assert header is not None
     if renews:
@@ -113,22 +113,22 @@ def _sealed(header: SnapshotHeader, machine: Machine) -> tuple[SnapshotHeader, b
     return writer.finish(), contents
 
 
-def _patiently(work: Callable[[], T]) -> T:
-    said = ""
-    with _refusing():
+def _retrying(work: Callable[[], T]) -> T:
+    logged = ""
+    with _exit_on_database_error():
         while True:
             try:
                 return work()
             except psycopg.OperationalError as error:
-                if _HOPELESS.search(why := reason(error)):
+                if _PERMANENT.search(why := reason(error)):
                     raise
-            if why != said:
-                log.warning("waiting for the database: %s", said := why)
+            if why != logged:
+                log.warning("waiting for the database: %s", logged := why)
             time.sleep(AGAIN_S)
 
 
 @contextlib.contextmanager
-def _refusing() -> Iterator[None]:
+def _exit_on_database_error() -> Iterator[None]:
     try:
         yield
     except psycopg.Error as error:

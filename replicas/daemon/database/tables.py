@@ -87,12 +87,12 @@ SETTINGS: Final = {
     # The log's statements have one good plan, which must not depend on how short the log was when it was made.
     "enable_seqscan": "off",
     "jit": "off",
-    # See `Link`.
+    # See `PostgresLink`.
     "client_min_messages": "warning",
 }
 """Set on each connection, overriding those of the role and the database."""
 
-_TORN: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
+_UNESCAPED_PASSWORD: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
 """Matches a password with an unescaped / or @. libpq takes its parts for host, port or database, and shows them in
 errors.
 """
@@ -213,7 +213,7 @@ class Tables:
 
     def __init__(self, url: str) -> None:
         self._process = f"dthreading-server {secrets.token_hex(8)}"
-        if _TORN.match(url):
+        if _UNESCAPED_PASSWORD.match(url):
             sentence = "--database has an @ behind its host: in names and passwords write / as %2F and @ as %40"
             raise CannotGoOn(ExitCode.REFUSED, sentence)
         try:
@@ -246,8 +246,8 @@ class Tables:
         with _closing_on_error(connection):
             info = connection.info
             self.name = f"{info.dbname} at {info.host}:{info.port}"
-            is_near = info.host.startswith(("/", "@")) or Address(info.hostaddr or info.host, 0).is_local
-            self.is_exposed = not is_near and info.get_parameters().get("sslmode") != "verify-full"
+            is_local = info.host.startswith(("/", "@")) or Address(info.hostaddr or info.host, 0).is_local
+            self.is_exposed = not is_local and info.get_parameters().get("sslmode") != "verify-full"
             if info.server_version < OLDEST_POSTGRESQL * 10_000:
                 raise CannotGoOn(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
             if _row(connection, "SELECT pg_backend_pid()") != (info.backend_pid,):

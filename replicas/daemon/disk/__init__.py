@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What goes to the disk beside the loop, and what is done with a directory while no replica runs in it."""
+"""The daemon's disk I/O: log syncs, snapshots and backups, and the offline commands for a data directory."""

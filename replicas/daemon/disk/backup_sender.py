@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A backup of the group, for an operator: this replica's state as of one slot, which it goes on from at once.
+"""Serves `dthreading backup`: sends an operator this replica's state as of one slot, without pausing the replica.
 
-It is the durable snapshot that is sent, made anew when somebody asks, so the state is written once and read beside the
-loop. A file that was opened is read to its end, whatever snapshot has taken its place meanwhile.
+A request triggers a new snapshot, which is then read on the snapshots' thread. The open file is read to its end even if
+a newer snapshot replaces it meanwhile.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ __all__ = ["Backups"]
 
 
 class Backups:
-    """Those that are being fetched, by the operator's connection.
+    """The backups that are being fetched, by the operator's connection.
 
     Args:
         storage: holds the snapshot.
-        keeper: whose thread reads it.
-        send: says something on a connection, if it is still there.
+        keeper: its thread reads the snapshot.
+        send: sends a message on a connection, if it is still open.
 
     """
 
@@ -48,11 +48,11 @@ class Backups:
         self._parts: dict[int, Iterator[bytes]] = {}
 
     def asked(self, connection: int, query: Query, core: Replica, rights: Rights) -> None:
-        """`backup.begin`: the answer is a slot, or why there will be no backup. Then `backup.next` again and again:
-        None as long as the snapshot is not there, then the file part by part, and b"" at its end.
+        """`backup.begin` is answered with a slot, or with a reason for refusal. `backup.next` is answered with None
+        until the snapshot is written, then with the file part by part, and with b"" at its end.
 
         Raises:
-            ProtocolError: nobody of ours asks like this.
+            ProtocolError: the query is invalid.
 
         """
         match query.question, query.arguments:
@@ -71,7 +71,7 @@ class Backups:
                 raise ProtocolError(f"no question {query.question[:40]!r} is known here")
 
     def gone(self, connection: int) -> None:
-        """Nobody fetches there any more."""
+        """Drops that connection's backup."""
         self._wanted.pop(connection, None)
         self._parts.pop(connection, None)
 
@@ -84,4 +84,4 @@ class Backups:
                 return
             state = without_secrets(self._storage.whole_snapshot())
             parts = self._parts[connection] = sealed(state, group, int(time.time()))
-        self._keeper.beside(lambda: next(parts, b""), lambda part: self._send(connection, Answer(number, part)))
+        self._keeper.run_then(lambda: next(parts, b""), lambda part: self._send(connection, Answer(number, part)))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A data directory, opened for a replica that is to serve; and what trouble with storage means to the process."""
+"""Opens a replica's data directory, maps storage errors to exit codes, and measures the directory."""
 
 from __future__ import annotations
 
@@ -19,12 +19,11 @@ if TYPE_CHECKING:
 
     from replicas.daemon.settings.options import Options
 
-__all__ = ["disk_bytes", "disk_free", "ending_with_storage", "is_gone", "open_storage"]
+__all__ = ["disk_bytes", "disk_free", "exit_on_storage_error", "is_gone", "open_storage"]
 
 
 @contextlib.contextmanager
-def ending_with_storage() -> Iterator[None]:
-    """What storage raises inside ends the process."""
+def exit_on_storage_error() -> Iterator[None]:
     try:
         yield
     except StorageLocked as error:
@@ -37,9 +36,9 @@ def ending_with_storage() -> Iterator[None]:
 
 @contextlib.contextmanager
 def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
-    """What the options name, formatted and sound. It is closed at the end."""
+    """The storage that the options name, formatted and undamaged."""
     storage = MemoryStorage() if options.memory else Storage.open(Directory(options.data_dir))
-    try:
+    with contextlib.closing(storage):
         if storage.recovered.rot is not None:
             raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
         if storage.identity is None:
@@ -48,24 +47,22 @@ def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
         if mark is not None:
             raise CannotGoOn(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.sentence}")
         yield storage
-    finally:
-        storage.close()
 
 
 def is_gone(directory: Path) -> bool:
-    """Whether what this process holds open cannot be found there any more: it was removed, moved or replaced."""
+    """Whether the directory that this process has locked was removed, moved or replaced."""
     try:
         return (directory / LOCK_NAME).read_bytes().strip() != b"%d" % os.getpid()
     except FileNotFoundError:
         return True
-    except OSError:  # there is no descriptor left to read it with
+    except OSError:  # out of descriptors
         return False
 
 
 def disk_bytes(directory: Path) -> int:
-    """What the directory's few files take, segments made ahead included; as far as it can be looked at now."""
+    """The space that the directory's files take, preallocated segments included, as far as they can be read now."""
     total = 0
-    with contextlib.suppress(OSError):  # it was moved away, or there is no descriptor left to read it with
+    with contextlib.suppress(OSError):  # it was moved away, or we are out of descriptors
         for path in directory.iterdir():
             with contextlib.suppress(FileNotFoundError):
                 total += path.stat().st_blocks * 512
@@ -73,7 +70,7 @@ def disk_bytes(directory: Path) -> int:
 
 
 def disk_free(directory: Path) -> int | None:
-    """What may still be written there; None when that cannot be found out now."""
+    """The free space on its file system; None if that is unknown."""
     try:
         return shutil.disk_usage(directory).free
     except OSError:

@@ -1,46 +1,39 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The way of records to the disk: batches wait here while one is written, and all that waited go in the next sync.
+"""Group commit for the log: records wait while one batch is written, and then all go to the disk in one sync.
 
-The only owner of the log's thread. Never are two syncs in flight, so the disk sees batches in the order of their
-making; and messages that depend on a batch leave only when it, and every one before it, is durable.
+At most one sync is in flight, so batches reach the disk in order. Messages that depend on a batch leave only when it
+and all earlier ones are durable.
 """
 
 from __future__ import annotations
 
-import queue
-import threading
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
+from replicas.daemon.disk.worker import Worker
 from replicas.daemon.metrics.timing import Durations
 from replicas.storage.files import StorageFailed
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from replicas.replica.peer_messages import PeerMessage
+    from replicas.storage import MemoryStorage, Storage
 
-__all__ = ["DurableLog", "LogWriter"]
+__all__ = ["LogWriter"]
 
 SLOW_S: Final = 0.010
-"""A sync longer than this moves the writing to the thread: a loop that waits for a disk answers no heartbeat. It is a
-twentieth of a heartbeat's pace; on a busy machine a shorter delay is as often the scheduler's as the disk's, and there
-the thread's switches cost most."""
+"""A sync longer than this moves the writing to a thread, since a blocked loop answers no heartbeat. It is a twentieth
+of the heartbeat interval: on a busy machine a shorter delay is as often the scheduler's as the disk's, and there thread
+switches cost most.
+"""
 
 SLOW_FOR_S: Final = 1000.0
-"""How long the thread writes after a sync that took a second: a disk that hangs so each ten minutes would else cost the
-leader its place each time. It goes with the square, since a late heartbeat matters the more the later it is, and the
-thread takes a third more CPU all that time: for 0.1 s after 10 ms, and for 10 s after 100 ms."""
-
-
-class DurableLog(Protocol):
-    """The part of the storage that this file uses."""
-
-    def sync(self, records: Iterable[Any] = ()) -> None: ...
-
-
-CLOSE_S: Final = 2.0
-"""How long the end waits for a write under way: a disk that hangs must not keep the process."""
+"""How long the thread writes after a sync of one second; otherwise a disk that hangs every ten minutes would cause an
+election each time. It scales with the square of the sync's duration (0.1 s after 10 ms, 10 s after 100 ms), since later
+heartbeats do more harm, and the thread costs a third more CPU.
+"""
 
 
 class _Batch:
@@ -55,18 +48,18 @@ class _Batch:
 
 
 class LogWriter:
-    """Group commit: `add` puts records to the next batch, `go` writes it if nothing is being written.
+    """`add` appends records to the next batch; `go` writes it, unless a write is in flight.
 
     Args:
         log: where records go; None keeps nothing (memory only), and everything counts as durable at once.
         synced: called in the loop with a batch's number and the messages that waited for it.
-        failed: called in the loop, once, when the disk refused; nothing is written after that.
+        failed: called in the loop, once, when the disk fails; nothing is written after that.
 
     """
 
     def __init__(
         self,
-        log: DurableLog | None,
+        log: Storage | MemoryStorage | None,
         loop: asyncio.AbstractEventLoop,
         synced: Callable[[int, list[tuple[int, PeerMessage]]], None],
         failed: Callable[[StorageFailed], None],
@@ -79,14 +72,13 @@ class LogWriter:
         # Invariant: while _writing is set, the thread owns the log and nobody else touches it.
         self._writing = False
         self.broken = False
-        """Whether the disk has refused. Nothing is written after that."""
+        """Whether a write has failed. Nothing is written after that."""
         self.timed = False
-        """Whether anybody wants to know what each write with its sync takes."""
+        """Whether syncs in the loop are recorded in `took`."""
         self.took = Durations()
         self.slow_until_s = 0.0
         """Until then (by the loop's clock) the thread writes."""
-        self._work: queue.SimpleQueue[_Batch | None] = queue.SimpleQueue()
-        self._thread: threading.Thread | None = None
+        self._worker = Worker("dthreading-log", loop, self._give_up)
 
     @property
     def idle(self) -> bool:
@@ -118,7 +110,8 @@ class LogWriter:
         if batch.records and self._log is not None:
             began_s = self._loop.time()
             if began_s < self.slow_until_s:
-                self._write_beside(batch)
+                self._writing = True
+                self._worker.submit(partial(self._write, batch))
                 return False
             try:
                 self._log.sync(batch.records)
@@ -134,32 +127,15 @@ class LogWriter:
         return True
 
     def close(self) -> None:
-        """End the thread after what it is writing; call it when `idle`, or when the process gives up."""
-        if self._thread is not None:
-            self._work.put(None)
-            self._thread.join(CLOSE_S)
-            self._thread = None
+        """Ends the thread. Call it when `idle`, or when the process gives up."""
+        self._worker.close()
 
-    def _write_beside(self, batch: _Batch) -> None:
-        self._writing = True
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._write_batches, name="dthreading-log", daemon=True)
-            self._thread.start()
-        self._work.put(batch)
-
-    def _write_batches(self) -> None:
+    def _write(self, batch: _Batch) -> None:
+        """Runs on the thread."""
         assert self._log is not None
-        while (batch := self._work.get()) is not None:
-            began_s = self._loop.time()
-            try:
-                self._log.sync(batch.records)
-            except StorageFailed as error:
-                self._loop.call_soon_threadsafe(self._give_up, error)
-                return
-            except Exception as error:  # noqa: BLE001 - without its thread a leader would be heard and never write
-                self._loop.call_soon_threadsafe(self._break, error)
-                return
-            self._loop.call_soon_threadsafe(self._written, batch, self._loop.time() - began_s)
+        began_s = self._loop.time()
+        self._log.sync(batch.records)
+        self._loop.call_soon_threadsafe(self._written, batch, self._loop.time() - began_s)
 
     def _written(self, batch: _Batch, took_s: float) -> None:
         self.took.add(took_s)
@@ -167,12 +143,9 @@ class LogWriter:
         if not self.broken:
             self._synced(batch.number, batch.messages)
 
-    def _break(self, error: Exception) -> None:
-        """An error of ours ends the process as it would have in the loop."""
-        self.broken = True
-        raise RuntimeError("writing the log failed") from error
-
-    def _give_up(self, error: StorageFailed) -> None:
+    def _give_up(self, error: Exception) -> None:
         # A sync that failed may have lost pages that a second one would report as written: it is never tried again.
         self.broken = True
+        if not isinstance(error, StorageFailed):  # a bug, which ends the process as it would have in the loop
+            raise RuntimeError("writing the log failed") from error  # noqa: TRY004 - it is no wrong argument
         self._failed(error)

@@ -1,15 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A new group that goes on with a state that another one had: of a survivor's directory, or of a backup."""
+"""Starts a new group from the state of an old one, which comes from a survivor's directory or from a backup."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.group_ids import descendant
 from dthreading.wire.messages import Close
-from replicas.daemon.disk.data_directory import ending_with_storage
+from replicas.daemon.disk.data_directory import exit_on_storage_error
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.machine import log_commands
 from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, encode_configuration
@@ -18,38 +19,38 @@ from replicas.storage import SnapshotHeader, Storage
 from replicas.storage.disk import Directory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
     from replicas.machine.core import Machine
 
-__all__ = ["begin_anew", "check_new", "end_sessions", "fence_floor", "make_group", "tell_next"]
+__all__ = ["begin_anew", "check_new", "end_sessions", "fence_floor", "make_group"]
 
 FENCES_PER_S: Final = 100_000
-"""More grants than a group gives in a second. A new group's fences go on above as many for each second since 1970. So
-they are above all that any group before it has given, also one that was made of the same backup a minute ago; and they
-are below 2**53, up to which JSON and floats are exact, for some thousand years."""
+"""More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
+they exceed those of every earlier group, even one that was restored from the same backup a minute ago, and for
+millennia they stay below 2**53, where JSON and floats are exact.
+"""
 
 FENCE_LEAP: Final = 1_000_000_000_000
-"""How far they move on where that is not enough, since this machine's clock is behind: what lost members or the time
-since the backup have given in four months at that rate."""
+"""How far fences jump if this machine's clock is behind the last known fence: four months at that rate."""
 
 SLOT_LEAP: Final = 1_000_000_000
-"""So many slots are left out. A session's id is its slot, and programs of the former group know by that id what they
-hold: no new session is to have the id of one that was opened after this state."""
+"""How many slots are skipped. A session's id is its slot, and the old group's programs know their holdings by that id:
+no new session may get the id of one that was opened after this state.
+"""
 
 PART_BYTES: Final = 1024 * 1024
-"""So much of the new snapshot is made at once."""
+"""How much of the new snapshot is encoded at a time."""
 
 
 def fence_floor(last: int, now_s: int) -> int:
-    """Above which the new group's fences begin, where `last` is the last one that is known of the old one's."""
+    """The new group's fences start above this. `last` is the old group's last known fence."""
     by_time = now_s * FENCES_PER_S
     return by_time if by_time > last else last + FENCE_LEAP
 
 
 def check_new(new: Path) -> None:
-    """Refuses a directory that is in use, before anything is decided and once more before it is written."""
+    """Refuses a directory that is not empty. It is checked at the outset, and again before it is written."""
     try:
         full = bool(os.listdir(new))  # noqa: PTH208 - whether there are any is the question
     except (FileNotFoundError, NotADirectoryError) as error:
@@ -59,7 +60,7 @@ def check_new(new: Path) -> None:
 
 
 def end_sessions(machine: Machine) -> None:
-    """All of them, as if their leases had run out."""
+    """Ends all sessions, as if their leases had expired."""
     for session in list(machine.sessions):
         value = log_commands.codec.encode(Close(session))
         machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), value))
@@ -68,7 +69,7 @@ def end_sessions(machine: Machine) -> None:
 def begin_anew(
     machine: Machine, group: str, members: tuple[Member, ...], fence: int, promised: Ballot = NO_BALLOT
 ) -> SnapshotHeader:
-    """The state is that of this group from now on, with slots and fences far from here. What its snapshot is of."""
+    """Moves the state into the new group, with a jump in slots and fences. Returns the header for its snapshot."""
     configuration = Configuration(group, machine.configuration_epoch + 1, members, machine.settings_above(fence))
     value = encode_configuration(configuration)
     machine.applied += SLOT_LEAP
@@ -82,16 +83,15 @@ def begin_anew(
 def make_group(
     machine: Machine, former: str, fence: int, new: Path, address: str, promised: Ballot = NO_BALLOT
 ) -> None:
-    """Writes the directory of its first member. Nothing of it is used before its identity says what it is, which is
-    written last.
+    """Writes the directory of the new group's first member. It is unusable until its identity is written, at the end.
 
     Args:
         machine: the state.
-        former: the id of the group that had it; the new one's begins with that.
+        former: the id of the old group, which becomes the prefix of the new one's.
         fence: all fences are above this one.
-        new: where it is made.
+        new: the directory.
         address: where the member will listen.
-        promised: what the replica had promised whose state it is.
+        promised: the promise of the replica that the state comes from.
 
     """
     check_new(new)
@@ -99,22 +99,11 @@ def make_group(
     replica = machine.roster.top + 1
     group = descendant(former, secrets.token_hex(8))
     header = begin_anew(machine, group, (Member(replica, address, incarnation),), fence, promised)
-    with ending_with_storage():
-        storage = Storage.open(Directory(new))
-        try:
-            storage.format(incarnation)
-            writer = storage.begin_snapshot(header)
-            contents = machine.snapshot()
-            while part := contents.step(PART_BYTES):
-                writer.write(part)
-            writer.finish()
-            storage.form(Admission(replica, header.configuration, ()).encode())
-        finally:
-            storage.close()
-
-
-def tell_next(say: Callable[[str], object], new: Path, address: str) -> None:
-    """How its operator goes on from there."""
-    say(f"  dthreading-server --listen {address} --data-dir {new}")
-    say("Then let newcomers on empty data directories join it. Members of the old group are refused; its programs")
-    say("go on with the new one where they find it at an address that they know.")
+    with exit_on_storage_error(), contextlib.closing(Storage.open(Directory(new))) as storage:
+        storage.format(incarnation)
+        writer = storage.begin_snapshot(header)
+        contents = machine.snapshot()
+        while part := contents.step(PART_BYTES):
+            writer.write(part)
+        writer.finish()
+        storage.form(Admission(replica, header.configuration, ()).encode())

@@ -1,25 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is done with a data directory while no replica runs in it: examining it, or making a new group of its contents.
+"""The commands that work on a data directory or a backup while no replica runs.
 
-`check` reads all that a start would read, and says what it found. `recover_unsafe` is for the day when a majority of
-the members is lost for good: it leaves the directory as it is, and writes another, for a new group of one.
+`--check` reads all that a start would read, and reports on it. `--recover-unsafe` is for a group that has lost its
+majority for good: it leaves the survivor's directory as it is, and writes another for a new group of one. `--restore`
+makes such a group from a backup.
 """
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import os
 import socket
+import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.data_directory import ending_with_storage
-from replicas.daemon.disk.new_group import check_new, fence_floor, make_group, tell_next
+from dthreading.wire.backup_format import Backup
+from replicas.daemon.disk.data_directory import exit_on_storage_error
+from replicas.daemon.disk.new_group import check_new, end_sessions, fence_floor, make_group
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.exits import CannotGoOn, ExitCode
 from replicas.daemon.settings.address import Address
+from replicas.daemon.settings.options import Options
 from replicas.machine.core import Machine
 from replicas.paxos.values import Configuration, Durable, EntryKind, decode_configuration
 from replicas.replica.admission import Admission
@@ -28,14 +33,14 @@ from replicas.storage import SnapshotHeader, Storage, StorageLocked
 from replicas.storage.disk import LOCK_NAME, Directory
 from replicas.storage.identity_file import IDENTITY_NAME
 
-__all__ = ["answers", "check", "recover_unsafe"]
+__all__ = ["run"]
 
 ANSWER_S: Final = 1.0
-"""How long a member may take to be there, before a new group is made without it."""
+"""How long a member may take to accept a connection before it counts as lost."""
 
 
 class _Contents(NamedTuple):
-    """A directory as it was read."""
+    """What was read from a directory."""
 
     replica: int
     genesis: Configuration
@@ -47,106 +52,150 @@ class _Contents(NamedTuple):
     mark: CorruptionMark | None
 
 
-def check(path: Path, say: Callable[[str], object]) -> None:
-    """Examines a directory and says what is in it.
+def run(options: Options) -> None:
+    """Does what the options ask for, and prints the result.
 
     Raises:
-        CannotGoOn: it is damaged, in use, or no replica's; the text says which.
+        CannotGoOn: a directory or backup is damaged, in use or not ours, or the operator did not confirm.
+        OSError: it cannot be accessed.
 
     """
-    storage = _open(path)
-    try:
-        found = _read(path, storage, everything=False)
-    finally:
-        storage.close()
+    if options.check is not None:
+        _check(options.check)
+    if options.recover is not None:
+        _recover_unsafe(options.recover, options.data_dir, str(options.address), confirmed=options.confirmed)
+    if options.restore is not None:
+        _restore(options.restore, options.data_dir, str(options.address), options.database)
+    if options.print_schema:
+        from replicas.daemon.database.tables import SCHEMA  # noqa: PLC0415 - an extra
+
+        _say(SCHEMA.rstrip())
+
+
+def _check(path: Path) -> None:
+    found = _read(path, unchosen=False)
     durable, machine = found.durable, found.machine
     members = ", ".join(f"{member.id} at {member.address}" for member in found.configuration.members)
-    say(f"{path} is that of replica {found.replica} of the group {found.genesis.cluster}")
-    say(f"members, as far as it knows: {members} (epoch {found.configuration.epoch})")
+    _say(f"{path} is that of replica {found.replica} of the group {found.genesis.cluster}")
+    _say(f"members, as far as it knows: {members} (epoch {found.configuration.epoch})")
     if found.snapshot is None:
-        say("snapshot: none")
+        _say("snapshot: none")
     else:
-        say(f"snapshot: of slot {found.snapshot.slot}, {found.snapshot.size} bytes, read and right")
+        _say(f"snapshot: of slot {found.snapshot.slot}, {found.snapshot.size} bytes, read and right")
     last = durable.entries[-1].slot if durable.entries else durable.snapshot_slot
-    say(
+    _say(
         f"log: slots {durable.snapshot_slot + 1} to {last}, of which those up to {durable.chosen} are known to be"
         " chosen"
     )
     if durable.doubtful:
         slots = ", ".join(map(str, sorted(durable.doubtful)))
-        say(f"written, but not readable any more, and to be learned again from the others: slots {slots}")
-    say(
+        _say(f"written, but not readable any more, and to be learned again from the others: slots {slots}")
+    _say(
         f"state at slot {machine.applied}: {len(machine.sessions)} sessions, {len(machine.registry.objects)} objects,"
         f" last fence {machine.fence}, digest {machine.digest.hex()}"
     )
     broken = [f"{known.kind} {known.name}" for known in machine.registry.objects.values() if known.fault is not None]
     if broken:
-        say(f"quarantined objects: {', '.join(broken)}")
+        _say(f"quarantined objects: {', '.join(broken)}")
     if found.mark is not None:
         raise CannotGoOn(ExitCode.DIVERGED, f"{path} must not be used any more: {found.mark.sentence}")
-    say("no damage was found")
+    _say("no damage was found")
 
 
-def recover_unsafe(
-    path: Path,
-    new: Path,
-    address: str,
-    *,
-    sure: Callable[[str], bool],
-    say: Callable[[str], object],
-    answers: Callable[[str], bool],
-) -> None:
-    """Writes what this directory holds into a new one, as a new group whose only member it is.
-
-    Args:
-        path: the survivor's directory; it is only read.
-        new: where the new one is made; must be empty or not there.
-        address: where the new replica will listen.
-        sure: asked with a question whether to go on.
-        say: tells what may be lost, and what to do next.
-        answers: whether anybody listens at an address.
-
-    Raises:
-        CannotGoOn: as `check`; or it was not confirmed.
-
-    """
+def _recover_unsafe(path: Path, new: Path, address: str, *, confirmed: bool) -> None:
+    """Writes the state of the survivor at `path` into `new`, as a new group whose only member listens at `address`."""
     check_new(new)
-    storage = _open(path)
-    try:
-        found = _read(path, storage, everything=True)
-    finally:
-        storage.close()
+    found = _read(path, unchosen=True)
     machine, durable = found.machine, found.durable
     cluster = found.genesis.cluster
     others = [
         f"{member.id} at {member.address}" for member in found.configuration.members if member.id != found.replica
     ]
-    _check_lost(found, answers)
-    say(f"{path} is that of replica {found.replica} of the group {cluster}")
-    say(f"its other members: {', '.join(others) or 'none'}")
+    _check_lost(found)
+    _say(f"{path} is that of replica {found.replica} of the group {cluster}")
+    _say(f"its other members: {', '.join(others) or 'none'}")
     if found.mark is not None:
-        say(f"DO NOT TRUST IT if there is any other survivor: {found.mark.sentence}")
-    say(f"kept: everything up to slot {durable.chosen}, which is known to be decided")
+        _say(f"DO NOT TRUST IT if there is any other survivor: {found.mark.sentence}")
+    _say(f"kept: everything up to slot {durable.chosen}, which is known to be decided")
     if machine.applied > durable.chosen:
-        say(
+        _say(
             f"kept as well: slots {durable.chosen + 1} to {machine.applied}, which were accepted here and perhaps never"
             " decided: a call that its caller never saw answered may have happened"
         )
-    say(
+    _say(
         f"lost: whatever the other members decided after slot {machine.applied}. Locks that were granted then may be"
         " granted again, and items that were taken then may be taken again; nobody can say how many"
     )
     fence = fence_floor(machine.fence, int(time.time()))
-    say(f"fences go on above {fence}, so what checks them is safe from former holders")
-    if not sure(f"If any {len(found.configuration.members) // 2 + 1} members can still be started, do that instead"):
-        raise CannotGoOn(ExitCode.REFUSED, "nothing was done")
+    _say(f"fences go on above {fence}, so what checks them is safe from former holders")
+    if not confirmed:
+        quorum = len(found.configuration.members) // 2 + 1
+        _say(f"If any {quorum} members can still be started, do that instead. To go on, type: lose")
+        if sys.stdin is None or sys.stdin.readline().strip() != "lose":
+            raise CannotGoOn(ExitCode.REFUSED, "nothing was done")
     make_group(machine, cluster, fence, new, address, durable.promised)
-    say(f"{new} holds a new group of one, and {path} is as it was. Start it:")
-    tell_next(say, new, address)
+    _say(f"{new} holds a new group of one, and {path} is as it was. Start it:")
+    _say_next_steps(new, address)
 
 
-def answers(address: str) -> bool:
-    """Whether anybody listens there."""
+def _restore(path: Path, new: Path, address: str, database: str) -> None:
+    """Makes a new group of one from the backup at `path`: in the directory `new`, or in `database` if that is given.
+
+    All sessions end as if their leases had expired: locks and permits are released, and an item whose delivery was not
+    confirmed is back at the head of its queue.
+    """
+    if not database:
+        check_new(new)
+    now_s = int(time.time())
+    gc.disable()  # everything that is made here survives until exit
+    try:
+        backup = Backup.open(path)
+    except OSError as error:
+        raise CannotGoOn(ExitCode.REFUSED, f"the backup {path} cannot be read: {error.strerror}") from None
+    except ProtocolError as error:
+        raise CannotGoOn(ExitCode.REFUSED, str(error)) from None
+    try:
+        machine = Machine.restore(backup.state())
+    except (ProtocolError, RuntimeError) as error:  # RuntimeError: an unknown machine version
+        raise CannotGoOn(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
+    slot, holders = machine.applied, sum(bool(session.holdings) for session in machine.sessions.values())
+    ended = len(machine.sessions)
+    end_sessions(machine)
+    fence = fence_floor(machine.fence, max(now_s, backup.time_s))
+    if database:
+        from replicas.daemon.database import saved_states  # noqa: PLC0415 - an extra
+
+        database = saved_states.restore(database, machine, backup.group, fence)
+    else:
+        make_group(machine, backup.group, fence, new, address)
+    made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.time_s))
+    _say(f"{path} is a backup of the group {backup.group}, made on {made} at slot {slot}")
+    _say(f"restored: {len(machine.registry.objects)} objects")
+    _say(f"ended: {ended} sessions, of which {holders} held something, which is free now")
+    _say(f"fences go on above {fence}, so what checks them is safe from former holders")
+    if database:
+        _say(f"{database} holds a new group: start its servers with the same --database. Programs of the old group go")
+        _say("on with the new one where they find it at an address that they know.")
+    else:
+        _say(f"{new} holds a new group of one. Start it:")
+        _say_next_steps(new, address)
+
+
+def _say_next_steps(new: Path, address: str) -> None:
+    _say(f"  dthreading-server --listen {address} --data-dir {new}")
+    _say("Then let newcomers on empty data directories join it. Members of the old group are refused; its programs")
+    _say("go on with the new one where they find it at an address that they know.")
+
+
+def _say(line: str) -> None:
+    try:
+        print(line, flush=True)  # noqa: T201 - the command's output
+    except OSError as error:
+        sys.stdout = None  # otherwise the interpreter flushes it again at exit, and complains
+        raise CannotGoOn(ExitCode.FAILED, f"what was found cannot be written: {error.strerror or error}") from None
+
+
+def _is_listening(address: str) -> bool:
     there = Address.parse(address)
     family = socket.AF_UNIX if there.path else socket.AF_INET6 if ":" in there.host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as connection:
@@ -154,10 +203,10 @@ def answers(address: str) -> bool:
         return connection.connect_ex(there.path or (there.host, there.port)) == 0
 
 
-def _check_lost(found: _Contents, answers: Callable[[str], bool]) -> None:
-    """Refuses while a majority can be had: two groups would go on, each with clients and holders of its own."""
+def _check_lost(found: _Contents) -> None:
+    """Refuses while a majority is reachable: two groups would run, each with its own clients and lock holders."""
     members = found.configuration.members
-    there = [member for member in members if member.id != found.replica and answers(member.address)]
+    there = [member for member in members if member.id != found.replica and _is_listening(member.address)]
     own = [member for member in members if member.id == found.replica and found.mark is None]
     if there and len(there) + len(own) > len(members) // 2:
         who = " and ".join(f"replica {member.id} at {member.address}" for member in there)
@@ -177,16 +226,22 @@ def _open(path: Path) -> Storage:
     except (FileNotFoundError, NotADirectoryError):
         raise CannotGoOn(ExitCode.REFUSED, f"{path} is not a directory") from None
     if IDENTITY_NAME not in names and LOCK_NAME not in names:
-        # To open it would be to lock it, and so to leave a lock in a directory that was only to be looked at.
+        # Opening it would leave a lock file in a directory that is not ours.
         raise CannotGoOn(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
-    with ending_with_storage():
+    with exit_on_storage_error():
         try:
             return Storage.open(Directory(path))
         except StorageLocked as error:
             raise CannotGoOn(ExitCode.TAKEN, f"{error} Stop that replica first.") from None
 
 
-def _read(path: Path, storage: Storage, *, everything: bool) -> _Contents:
+def _read(path: Path, *, unchosen: bool) -> _Contents:
+    """Reads the directory and replays its log. `unchosen`: also the entries that are not known to be chosen."""
+    with contextlib.closing(_open(path)) as storage:
+        return _replay(path, storage, unchosen=unchosen)
+
+
+def _replay(path: Path, storage: Storage, *, unchosen: bool) -> _Contents:
     identity, durable = storage.identity, storage.recovered.durable
     if storage.recovered.rot is not None:
         raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
@@ -204,7 +259,7 @@ def _read(path: Path, storage: Storage, *, everything: bool) -> _Contents:
     configuration = durable.configuration or admission.genesis
     doubtful = min(durable.doubtful, default=None)
     for entry in durable.entries:
-        if (entry.slot > durable.chosen and not everything) or entry.slot == doubtful:
+        if (entry.slot > durable.chosen and not unchosen) or entry.slot == doubtful:
             break
         machine.apply(entry)
         if entry.kind == EntryKind.CONFIGURATION:

@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Snapshots on their way to the disk, to a peer, or from one; and log segments made ahead. All of it on one thread.
+"""Writes snapshots, sends them to peers, receives them, and preallocates log segments, all on one thread.
 
-What the sans-IO replica asks for (`SnapshotWork`) is done here in the order it was asked, beside the log's own syncs,
-so that no turn of the loop waits for a snapshot.
+The replica's requests (`SnapshotWork`) are done in order, apart from the log's syncs, so that no turn of the loop waits
+for a snapshot.
 """
 
 from __future__ import annotations
 
 import gc
-import queue
-import threading
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from replicas.daemon.disk.worker import Worker
 from replicas.daemon.log_output import log
 from replicas.machine.core import Machine
 from replicas.replica.output import (
@@ -32,21 +31,17 @@ if TYPE_CHECKING:
     from replicas.storage import MemoryStorage, SnapshotWriter, Storage
     from replicas.storage.memory import MemorySnapshotWriter
 
-__all__ = ["SnapshotKeeper", "contents", "restored"]
+__all__ = ["SnapshotKeeper", "restored"]
 
 PART_BYTES: Final = 1024 * 1024
-"""What one message carries of a snapshot: a sixteenth of the largest frame, so it holds up no heartbeat for long."""
-
-
-CLOSE_S: Final = 2.0
-"""How long the end waits for the piece under way: a disk that hangs must not keep the process."""
+"""The most of a snapshot in one message: a sixteenth of the largest frame, so that it barely delays heartbeats."""
 
 
 T = TypeVar("T")
 
 
 class SnapshotHost(Protocol):
-    """What is told, in the loop, when something is done."""
+    """Receives the results, in the loop."""
 
     def snapshot_saved(self, slot: int, chain: int) -> None: ...
     def snapshot_installed(self, header: SnapshotHeader, machine: Machine) -> None: ...
@@ -55,33 +50,31 @@ class SnapshotHost(Protocol):
 
 
 class SnapshotKeeper:
-    """Does snapshot work on its own thread, which is started with the first piece of it."""
+    """Does the replica's snapshot work."""
 
     def __init__(self, storage: Storage | MemoryStorage, loop: asyncio.AbstractEventLoop, host: SnapshotHost) -> None:
         self._storage = storage
         self._loop = loop
         self._host = host
-        self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._thread: threading.Thread | None = None
-        self._preparing = False  # whether the next segment waits in _work
-        # These three belong to the thread.
+        self._worker = Worker("dthreading-snapshots", loop, self._failed)
+        self._preparing = False  # whether `_prepare` is queued
+        # These two belong to the thread.
         self._writing: tuple[SnapshotHeader, SnapshotWriter | MemorySnapshotWriter] | None = None
         self._receiving: tuple[SnapshotHeader, SnapshotWriter | MemorySnapshotWriter] | None = None
-        self._broken = False
 
     def do(self, work: SnapshotWork, digest: bytes) -> None:
-        """One action that the replica asks for. `digest` is that of its machine at this moment."""
+        """Queues one request of the replica. `digest` is that of its machine at this moment."""
         match work:
             case BeginSnapshot(slot=slot, configuration=configuration, chain=chain, promised=promised):
-                self._post(lambda: self._begin(SnapshotHeader(slot, configuration, chain, digest, promised)))
+                self._worker.submit(lambda: self._begin(SnapshotHeader(slot, configuration, chain, digest, promised)))
             case SnapshotChunk(data=data):
-                self._post(lambda: self._write(data))
+                self._worker.submit(lambda: self._write(data))
             case FinishSnapshot():
-                self._post(self._finish)
+                self._worker.submit(self._finish)
             case ServeSnapshot():
-                self._post(lambda: self._serve(work))
+                self._worker.submit(lambda: self._serve(work))
             case KeepSnapshotPart(part=part):
-                self._post(lambda: self._keep(part))
+                self._worker.submit(lambda: self._keep(part))
             case _:
                 raise AssertionError(work)
 
@@ -91,59 +84,34 @@ class SnapshotKeeper:
             self.prepare()
 
     def prepare(self) -> None:
-        """Have the log's next segment made ahead. It is said after each sync, and asked of the thread once."""
+        """Has the log's next segment preallocated. Repeated calls queue one job."""
         if not self._preparing:
             self._preparing = True
-            self._post(self._prepare)
+            self._worker.submit(self._prepare)
 
-    def beside(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
-        """Something else that reads snapshots, in its turn; what it gave goes to `then`, in the loop."""
-        self._post(lambda: self._tell(then, work()))
+    def run_then(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
+        """Runs `work` on the thread, in order with the snapshot work, and passes its result to `then` in the loop."""
+        self._worker.submit(lambda: self._loop.call_soon_threadsafe(then, work()))
 
     def close(self) -> None:
-        """End the thread after the piece that it is at; what was not finished is as if it had never begun."""
-        if self._thread is not None:
-            self._broken = True
-            self._work.put(None)
-            self._thread.join(CLOSE_S)
-            self._thread = None
+        """Ends the thread. Unfinished snapshots are abandoned."""
+        self._worker.close()
 
-    def _post(self, piece: Callable[[], None]) -> None:
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="dthreading-snapshots", daemon=True)
-            self._thread.start()
-        self._work.put(piece)
+    def _failed(self, error: Exception) -> None:
+        if not isinstance(error, StorageFailed):  # a bug, which ends the process as it would have in the loop
+            raise RuntimeError("making or loading a snapshot failed") from error  # noqa: TRY004 - no wrong argument
+        self._host.disk_failed(error)
 
-    def _run(self) -> None:
-        while (piece := self._work.get()) is not None:
-            if self._broken:
-                continue
-            try:
-                piece()
-            except StorageFailed as error:
-                self._broken = True
-                self._tell(self._host.disk_failed, error)
-            except Exception as error:  # noqa: BLE001 - a thread that dies silently would stop snapshots for ever
-                self._broken = True
-                self._tell(self._break, error)
-
-    def _break(self, error: Exception) -> None:
-        """An error of ours ends the process as it would have in the loop: no disk is to blame."""
-        raise RuntimeError("making or loading a snapshot failed") from error
-
-    def _tell(self, call: Callable[..., None], *arguments: object) -> None:
-        self._loop.call_soon_threadsafe(call, *arguments)
-
-    # --- pieces, on the thread
+    # --- on the thread
 
     def _prepare(self) -> None:
         self._preparing = False
-        while not self._broken and self._storage.prepare():
+        while not self._worker.stopped and self._storage.prepare():
             pass
 
     def _begin(self, header: SnapshotHeader) -> None:
         if self._writing is not None:
-            # The replica has begun anew (a peer's snapshot was installed meanwhile): the unfinished one is void.
+            # The replica has started over, since a peer's snapshot was installed meanwhile.
             self._writing[1].abort()
         self._writing = header, self._storage.begin_snapshot(header)
 
@@ -154,12 +122,12 @@ class SnapshotKeeper:
     def _finish(self) -> None:
         assert self._writing is not None
         (header, writer), self._writing = self._writing, None
-        while not self._broken and writer.advance():
+        while not self._worker.stopped and writer.advance():
             pass
         durable = self._storage.snapshot
-        if not self._broken and durable is not None and durable.slot == header.slot:
+        if not self._worker.stopped and durable is not None and durable.slot == header.slot:
             log.info("snapshot of slot %d is durable: %d bytes", header.slot, writer.offset)
-            self._tell(self._host.snapshot_saved, header.slot, header.chain)
+            self._loop.call_soon_threadsafe(self._host.snapshot_saved, header.slot, header.chain)
 
     def _serve(self, work: ServeSnapshot) -> None:
         header = self._storage.snapshot
@@ -171,7 +139,7 @@ class SnapshotKeeper:
         data = self._storage.read_snapshot(offset, PART_BYTES)
         last = offset + len(data) >= header.size
         part = SnapshotPart(header.slot, header.encode(), offset, data, last, header.size)
-        self._tell(self._host.snapshot_part, work.replica, part)
+        self._loop.call_soon_threadsafe(self._host.snapshot_part, work.replica, part)
 
     def _keep(self, part: SnapshotPart) -> None:
         try:
@@ -201,7 +169,7 @@ class SnapshotKeeper:
     def _install(self, writer: SnapshotWriter | MemorySnapshotWriter) -> None:
         header = writer.finish()
         machine = restored(self._storage)
-        self._tell(self._host.snapshot_installed, header, machine)
+        self._loop.call_soon_threadsafe(self._host.snapshot_installed, header, machine)
 
 
 def restored(storage: Storage | MemoryStorage) -> Machine:
@@ -212,21 +180,21 @@ def restored(storage: Storage | MemoryStorage) -> Machine:
 
     """
     collects = gc.isenabled()
-    # All that is made here stays, and to look through it again and again would be half of the work.
+    # Everything that is made here survives, so collections would only double the time.
     gc.disable()
     try:
-        machine = Machine.restore(contents(storage))
+        machine = Machine.restore(_contents(storage))
     finally:
-        gc.freeze()  # `garbage_collector.py` has the rest to say
+        gc.freeze()  # see garbage_collector.py
         if collects:
             gc.enable()
     if not machine.roster.top and storage.snapshot is not None:
-        # Written before snapshots told who the members are; no id was given since the group was formed.
+        # An old snapshot without a roster; no id has been assigned since the group was formed.
         machine.roster.configure(storage.snapshot.configuration)
     return machine
 
 
-def contents(storage: Storage | MemoryStorage) -> Iterator[bytes]:
+def _contents(storage: Storage | MemoryStorage) -> Iterator[bytes]:
     """The durable snapshot, part by part."""
     offset = 0
     while part := storage.read_snapshot(offset, PART_BYTES):

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica tells a monitoring system, over HTTP. Only timing.py is filled while it works."""
+"""Metrics and health probes for a monitoring system, over HTTP. Only timing.py runs on the path of a command."""

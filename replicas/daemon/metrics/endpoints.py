@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--metrics`: the three pages, and what they say of a replica."""
+"""`--metrics`: the HTTP endpoints /metrics, /healthz and /readyz."""
 
 from __future__ import annotations
 
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from replicas.daemon.http_server import HttpServer, Request, Response
 from replicas.daemon.log_output import log
 from replicas.daemon.metrics.figures import FigureReader, unready
-from replicas.daemon.metrics.web import Page, Request, Web
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
@@ -20,8 +20,8 @@ __all__ = ["Monitoring"]
 MISSING: Final = "/metrics needs one more package here: pip install 'dthreading[metrics]'"
 
 
-class Monitoring(Web):
-    """Serves /metrics, /healthz and /readyz. The last two need only the standard library."""
+class Monitoring(HttpServer):
+    """Their server. The last two need only the standard library."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
@@ -35,16 +35,16 @@ class Monitoring(Web):
         else:
             self._exposition = Exposition()
 
-    async def _metrics(self, request: Request) -> Page:
+    async def _metrics(self, request: Request) -> Response:
         if self._exposition is None:
-            return Page.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
+            return Response.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
         figures = await self._reader.read()
-        return Page(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
+        return Response(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
 
-    async def _health(self, _: Request) -> Page:
+    async def _health(self, _: Request) -> Response:
         """An answer shows that the loop is running."""
-        return Page.of(HTTPStatus.OK, "ok")
+        return Response.of(HTTPStatus.OK, "ok")
 
-    async def _readiness(self, _: Request) -> Page:
+    async def _readiness(self, _: Request) -> Response:
         why = unready(self._daemon.core)
-        return Page.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Page.of(HTTPStatus.OK, "ready")
+        return Response.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Response.of(HTTPStatus.OK, "ready")

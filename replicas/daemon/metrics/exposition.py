@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from replicas.daemon.metrics.figures import Figures
+from replicas.daemon.metrics.figures import Figure, Figures
 from replicas.daemon.metrics.table import METRICS, PREFIX, Kind, Metric
 from replicas.daemon.metrics.timing import BOUNDS_S, Durations
 
@@ -40,14 +40,15 @@ class Exposition(Collector):
         assert self._figures.keys() <= {metric.name for metric in METRICS}
         for metric in METRICS:
             if metric.name in self._figures:
-                yield _family(metric, self._figures[metric.name])
+                figure = self._figures[metric.name]
+                yield _family(metric, figure if isinstance(figure, Mapping) else {(): figure})
 
     def describe(self) -> Iterable[Family]:
         """Empty, so that the registry does not call `collect` on registration."""
         return ()
 
 
-def _family(metric: Metric, samples: dict[tuple[str, ...], float | Durations]) -> Family:
+def _family(metric: Metric, samples: Mapping[tuple[str, ...], Figure]) -> Family:
     name = PREFIX + metric.name
     if metric.kind is Kind.HISTOGRAM:
         made = HistogramMetricFamily(name, metric.help, labels=metric.labels)

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica's metrics are at this moment, and whether it is ready. It changes nothing."""
+"""Reads a replica's metrics and its readiness. It changes nothing."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from collections import Counter, defaultdict
+from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from replicas.daemon.server import Daemon
     from replicas.replica.core import Replica
 
-__all__ = ["FigureReader", "Figures", "unready"]
+__all__ = ["Figure", "FigureReader", "Figures", "unready"]
 
 LIMITS: Final = ("sessions_max", *(share.name for share in fields(Shares)))
 """Reported as 0 from the start, or a monitoring system would miss their first rise."""
@@ -35,14 +36,16 @@ FRESH_S: Final = 1.0
 """Figures are cached for this long, so that many scrapers cost no more than one."""
 
 NAMED_MAX: Final = 20
-"""Objects that are named, where names are asked for: each is a time series of its own in the monitoring system."""
+"""The most objects that `--metrics-names` names: each is a time series of its own."""
 
-Figures = dict[str, dict[tuple[str, ...], float | Durations]]
-"""By a metric's name, each value by its labels."""
+Figure = float | Durations
+
+Figures = dict[str, Figure | Mapping[tuple[str, ...], Figure]]
+"""By a metric's name: its value, or its values by their labels."""
 
 
 def unready(core: Replica | None) -> str:
-    """Why clients should not be sent here; "": they may come."""
+    """Why clients should not be sent here; "" if the replica is ready."""
     if core is None:
         return "it is in no group yet"
     paxos = core.paxos
@@ -62,14 +65,14 @@ class FigureReader:
         self._daemon = daemon
         daemon.log.timed = True
         self._census: Census | None = None
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._figures: Figures = {}
         self._fresh_until_s = 0.0
         self._has_caught_up = False
 
     async def read(self) -> Figures:
         """All figures, as of a moment ago. Long work is done in parts, with turns of the replica in between."""
-        async with self._one_at_a_time:
+        async with self._lock:
             if self._daemon.now_s() >= self._fresh_until_s:
                 self._figures = await self._read()
                 self._fresh_until_s = self._daemon.now_s() + FRESH_S
@@ -77,7 +80,7 @@ class FigureReader:
 
     async def _read(self) -> Figures:
         daemon, core = self._daemon, self._daemon.core
-        found: Figures = {"ready": {(): not unready(core)}, **self._of_shell()}
+        found: Figures = {"ready": not unready(core), **self._of_daemon()}
         if core is None:
             return found
         endangered = 0
@@ -90,35 +93,35 @@ class FigureReader:
         self._census = census
         found |= self._of_group(core) | _of_objects(core, census)
         if core.paxos.leads:
-            found["sessions_in_jeopardy"] = {(): endangered}
+            found["sessions_in_jeopardy"] = endangered
         if daemon.options.metrics_names:
             found |= _named(census)
         return found
 
-    def _of_shell(self) -> Figures:
+    def _of_daemon(self) -> Figures:
         daemon, options = self._daemon, self._daemon.options
         facts = self._health.facts()
         worries = Counter(worry.kind for worry in worries_of(facts, time.time()))
         found: Figures = {
             "worries": {(kind,): worries[kind] for kind in Kind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
-            "command_seconds": {(): daemon.stopwatch.took},
-            "command_waits_seconds": {(): daemon.stopwatch.lasts_s},
-            "connections": {(): len(daemon.clients)},
-            "connections_max": {(): daemon.clients.most},
+            "command_seconds": daemon.stopwatch.took,
+            "command_waits_seconds": daemon.stopwatch.lasts_s,
+            "connections": len(daemon.clients),
+            "connections_max": daemon.clients.most,
         }
         if options.database or not options.memory:
-            found["sync_seconds"] = {(): daemon.log.took}
+            found["sync_seconds"] = daemon.log.took
         if not options.memory:
-            found["directory_gone"] = {(): facts["directory_gone"]}
-            found["disk_used_bytes"] = {(): disk_bytes(options.data_dir)}
-            found["disk_free_bytes"] = {} if facts["disk_free"] is None else {(): facts["disk_free"]}
-            found["snapshot_bytes"] = {(): facts["snapshot_bytes"]}
+            found["directory_gone"] = facts["directory_gone"]
+            found["disk_used_bytes"] = disk_bytes(options.data_dir)
+            found["disk_free_bytes"] = {} if facts["disk_free"] is None else facts["disk_free"]
+            found["snapshot_bytes"] = facts["snapshot_bytes"]
         if options.database:
             for name in ("database_synchronous", "database_given_back", "database_renewed"):
-                found[name] = {(): facts[name]}
+                found[name] = facts[name]
         if facts["certificate_ends"] is not None:
-            found["certificate_ends_timestamp_seconds"] = {(): facts["certificate_ends"]}
+            found["certificate_ends_timestamp_seconds"] = facts["certificate_ends"]
         return found
 
     def _of_group(self, core: Replica) -> Figures:
@@ -126,22 +129,22 @@ class FigureReader:
         # The group's counters are withheld until it has caught up: they would drop at each start, and jump during
         # replay.
         self._has_caught_up |= not unready(core) and machine.applied >= max(core.replayed, 1)
-        counts: Figures = {"elections": {(): paxos.promised.round}, "entries": {(): machine.applied}}
+        counts: Figures = {"elections": paxos.promised.round, "entries": machine.applied}
         refused = {**dict.fromkeys(LIMITS, 0), **core.quotas.refused}
         refused["connections_max"] = self._daemon.clients.times_full
         return {
             **(counts if self._has_caught_up else {}),
-            "leads": {(): paxos.leads},
-            "has_leader": {(): paxos.leader is not None},
-            "members": {(): len(paxos.configuration.members)},
-            "members_silent": {(): len(self._health.silent())},
-            "behind_entries": {(): paxos.told - machine.applied},
+            "leads": paxos.leads,
+            "has_leader": paxos.leader is not None,
+            "members": len(paxos.configuration.members),
+            "members_silent": len(self._health.silent()),
+            "behind_entries": paxos.told - machine.applied,
             "follower_behind_entries": {(str(member),): count for member, count in paxos.behind().items()},
-            "commands_waiting": {(): len(core.clients.pending)},
-            "sessions": {(): len(machine.sessions)},
-            "sessions_expired": {(): core.losses.expired},
-            "forced": {(): core.losses.forced},
-            "deadlocks": {(): core.deadlocks.count},
+            "commands_waiting": len(core.clients.pending),
+            "sessions": len(machine.sessions),
+            "sessions_expired": core.losses.expired,
+            "forced": core.losses.forced,
+            "deadlocks": core.deadlocks.count,
             "refused": {(limit,): count for limit, count in refused.items()},
         }
 
@@ -157,22 +160,21 @@ def _of_objects(core: Replica, census: Census) -> Figures:
     usages = core.machine.registry.usages.values()
     return {
         "objects": {(kind,): count for kind, count in census.kinds.items()},
-        "objects_broken": {(): census.broken},
+        "objects_broken": census.broken,
         "waiting_calls": {(call,): count for call, count in lengths.items()},
         "longest_line": {(call,): count for call, count in longest.items()},
         "line_stands_still_seconds": {(call,): still_s for call, still_s in stillest.items()},
-        "queued_items": {(): census.items},
-        "queued_items_most": {(): census.items_most},
-        "queued_bytes": {(): sum(usage.bytes for usage in usages)},
+        "queued_items": census.items,
+        "queued_items_most": census.items_most,
+        "queued_bytes": sum(usage.bytes for usage in usages),
     }
 
 
 def _named(census: Census) -> Figures:
-    found: Figures = {"object_line": {}, "object_stands_still_seconds": {}, "object_held": {}}
-    for line in census.busiest(NAMED_MAX):
-        name = (line.owner.namespace, line.owner.name, line.owner.kind)
-        found["object_line"][name] = line.length
-        found["object_stands_still_seconds"][name] = line.still_s
-        if program := census.holder(line.owner):
-            found["object_held"][*name, program] = 1
-    return found
+    busiest = {(line.owner.namespace, line.owner.name, line.owner.kind): line for line in census.busiest(NAMED_MAX)}
+    holders = {name: census.holder(line.owner) for name, line in busiest.items()}
+    return {
+        "object_line": {name: line.length for name, line in busiest.items()},
+        "object_stands_still_seconds": {name: line.still_s for name, line in busiest.items()},
+        "object_held": {(*name, program): 1 for name, program in holders.items() if program},
+    }

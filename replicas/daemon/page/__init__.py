@@ -1,2 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group at a glance: for a browser, `dthreading top` and `dthreading why --trace`. Unasked, nothing here runs."""
+"""The live overview of a group: for a browser, `dthreading top` and `dthreading why --trace`. It runs only on
+demand.
+"""

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that the page and `dthreading top` show, as one document: made of the answers that `dthreading status`, `locks`
-and `why` get, by the same questions to the same members.
+"""Builds the JSON document that the page and `dthreading top` show, from the same queries that `dthreading status`,
+`locks` and `why` send to the members.
 
 Work is done in rounds. Within one, each question is asked and each document is made only once, however many viewers
 there are.
@@ -62,7 +62,7 @@ _LIBRARY: Final = re.compile(r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-p
 
 
 class View(NamedTuple):
-    """What somebody wants to see."""
+    """What a viewer wants to see."""
 
     part: str = ""
     """A part of the objects' names to filter by."""
@@ -80,9 +80,9 @@ class Overview:
         self._health = health
         self._loop = loop = daemon.loop
         self._own = str(daemon.options.address)
-        self._asking = MemberClient(self._own, daemon.clients, loop)
+        self._members = MemberClient(self._own, daemon.clients, loop)
         self._round: dict[object, asyncio.Task[Any]] = {}
-        self._former: dict[object, asyncio.Task[Any]] = {}
+        self._last_round: dict[object, asyncio.Task[Any]] = {}
         self._idle: asyncio.TimerHandle | None = None
         self.ends_s = 0.0
         """When this round is over, by the loop's clock."""
@@ -92,7 +92,7 @@ class Overview:
         if self._loop.time() >= self.ends_s:
             work = sum(DOCUMENT_WORK if isinstance(key, View) else 1 for key in self._round)
             lasts_s = min(max(ROUND_S, work / WORK_PER_S), ROUND_S_MAX)
-            self._former, self._round, self.ends_s = self._round, {}, self._loop.time() + lasts_s
+            self._last_round, self._round, self.ends_s = self._round, {}, self._loop.time() + lasts_s
             if self._idle is not None:
                 self._idle.cancel()
             self._idle = self._loop.call_later(lasts_s + IDLE_S, self.close)
@@ -101,8 +101,8 @@ class Overview:
 
     def close(self) -> None:
         """Drops the cache and the connections, until the next viewer comes."""
-        self._round, self._former = {}, {}
-        self._asking.close()
+        self._round, self._last_round = {}, {}
+        self._members.close()
 
     def _once(self, key: object, make: Callable[[], Coroutine[Any, Any, Any]]) -> asyncio.Task[Any]:
         if key not in self._round:
@@ -112,13 +112,13 @@ class Overview:
         return self._round[key]
 
     def _ask(self, *question: Any) -> asyncio.Task[Any]:
-        return self._once(question, lambda: self._asking.ask(*question))
+        return self._once(question, lambda: self._members.ask(*question))
 
     async def _latest(self, tasks: dict[Any, asyncio.Task[Any]]) -> dict[Any, Any]:
         """The tasks' results by key, or else those of the last round, so that a stalled member delays nobody."""
         if waiting := [task for task in tasks.values() if not task.done()]:
             await asyncio.wait(waiting, timeout=PATIENCE_S)
-        found = {key: task if task.done() else self._former.get(key) for key, task in tasks.items()}
+        found = {key: task if task.done() else self._last_round.get(key) for key, task in tasks.items()}
         return {key: task.result() for key, task in found.items() if task is not None and task.done()}
 
     async def _statuses(self) -> dict[str, dict[str, Any]]:
@@ -186,7 +186,7 @@ class Overview:
     async def _where(self, servers: list[str], session: int, thread: int) -> Any:
         """Only the replica that a program is connected to can ask it."""
         for server in servers:
-            if (places := await self._asking.ask(server, "where", session, thread)) is not None:
+            if (places := await self._members.ask(server, "where", session, thread)) is not None:
                 return [place[-PLACE_CHARACTERS_MAX:] for place in places[0][:PLACES_MAX]] if places else []
         return None
 

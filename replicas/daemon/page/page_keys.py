@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The key in a page's address: an operator's right to look, lent to a browser for a day.
+"""The key in a page's address: a signed token that gives a browser an operator's right to look, for a day.
 
 It is signed with the secret that authenticated the operator, so nothing is stored and every replica accepts it. It
 expires with the operator's own credentials: when that secret is replaced, the grant ends or is revoked, or the
@@ -27,7 +27,7 @@ __all__ = ["PageKeys"]
 GOOD_S: Final = 86400
 """How long a key is valid: enough for a shift or an incident, and an address that leaks soon expires."""
 
-SEAL_BYTES: Final = 16
+SIGNATURE_BYTES: Final = 16
 
 TICKET_S: Final = 300
 """How long a ticket is valid: enough for a browser to start, and its user to read a certificate warning."""
@@ -37,7 +37,7 @@ TICKETS_MAX: Final = 16
 
 
 class PageKeys:
-    """Makes and checks them."""
+    """Issues and checks keys."""
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
@@ -48,8 +48,8 @@ class PageKeys:
         """A key for an operator with that secret, grant and certificate name."""
         ends_s = int(min(now_s + GOOD_S, moment_of(grant.until if grant else "")))
         terms = msgpack.packb((ends_s, namespaces, grant.id if grant else "", name, self._rights(name)))
-        seal = _seal(key.secret if key else self._own, terms)
-        return base64.urlsafe_b64encode(seal + terms).decode().rstrip("=")
+        signature = _sign(key.secret if key else self._own, terms)
+        return base64.urlsafe_b64encode(signature + terms).decode().rstrip("=")
 
     def namespaces(self, text: str, now_s: float) -> tuple[str, ...] | None:
         """The namespace patterns that the key may see, or () for all. None: the key is invalid or has expired."""
@@ -57,9 +57,9 @@ class PageKeys:
             data = base64.urlsafe_b64decode(text + "==")
         except ValueError:
             return None
-        seal, terms, keys = data[:SEAL_BYTES], data[SEAL_BYTES:], self._credentials.keys
+        signature, terms, keys = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:], self._credentials.keys
         secrets = (self._own, *(key.secret for key in (keys.all if keys else ())))
-        if not any(hmac.compare_digest(seal, _seal(secret, terms)) for secret in secrets):
+        if not any(hmac.compare_digest(signature, _sign(secret, terms)) for secret in secrets):
             return None
         ends_s, namespaces, grant, name, rights = msgpack.unpackb(terms, use_list=False)
         if now_s >= ends_s or (keys is not None and grant in keys.revoked) or rights != self._rights(name):
@@ -70,7 +70,7 @@ class PageKeys:
         """A ticket that can be exchanged for the key once. For a browser's command line, which all users can read."""
         if len(self._tickets) >= TICKETS_MAX:
             del self._tickets[next(iter(self._tickets))]
-        ticket = os.urandom(SEAL_BYTES).hex()
+        ticket = os.urandom(SIGNATURE_BYTES).hex()
         self._tickets[ticket] = key, now_s + TICKET_S
         return ticket
 
@@ -84,5 +84,5 @@ class PageKeys:
         return None if rights is None else (rights.role, rights.namespaces)
 
 
-def _seal(secret: bytes, terms: bytes) -> bytes:
-    return hmac.digest(secret, b"dthreading page" + terms, "sha256")[:SEAL_BYTES]
+def _sign(secret: bytes, terms: bytes) -> bytes:
+    return hmac.digest(secret, b"dthreading page" + terms, "sha256")[:SIGNATURE_BYTES]

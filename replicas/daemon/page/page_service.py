@@ -14,7 +14,7 @@ from dthreading.wire.messages import Answer, Query
 from replicas.daemon.log_output import log
 from replicas.daemon.page.overview import Overview, View
 from replicas.daemon.page.page_keys import PageKeys
-from replicas.daemon.page.site import Site
+from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets import listener
 from replicas.machine.trace_recorder import Recording
@@ -44,14 +44,14 @@ class PageService:
         self._loop = daemon.loop
         self._overview = Overview(daemon, health)
         self._keys = PageKeys(daemon.credentials)
-        self._site: Site | None = None
+        self._server: PageServer | None = None
         self._certificate: Certificate | None = None
         self._url = ""
         self._opening: asyncio.Task[None] | None = None
         self._recordings: dict[int, Recording] = {}
 
     def start(self) -> None:
-        """Serve the page, if the options say so.
+        """Opens the page's port, if the options name one.
 
         Raises:
             BadOptions: it cannot be served.
@@ -61,10 +61,9 @@ class PageService:
             self._open(self._daemon.options.page)
 
     def close(self) -> None:
-        """Serve nobody any more."""
         self._overview.close()
-        if self._site is not None:
-            self._site.close()
+        if self._server is not None:
+            self._server.close()
 
     def _open(self, address: Address) -> None:
         options = self._daemon.options
@@ -81,8 +80,8 @@ class PageService:
         if host in {"0.0.0.0", "::"}:  # noqa: S104 - all of this machine's
             host = options.address.host or "localhost"
         self._url = f"{'https' if tls else 'http'}://{Address(host, socket_.getsockname()[1])}/"
-        self._site = Site(self._overview, self._keys, (host, options.address.host or host), tls)
-        self._opening = self._loop.spawn(self._site.open(socket_), "open the page")
+        self._server = PageServer(self._overview, self._keys, (host, options.address.host or host), tls)
+        self._opening = self._loop.spawn(self._server.open(socket_), "open the page")
         log.info("the page is at %s; `dthreading page` opens it", self._url)
 
     def asked(self, connection: int, query: Query, core: Replica) -> None:
@@ -98,7 +97,7 @@ class PageService:
                 clients.send(connection, Answer(query.number, self._address(connection, patterns)))
             case "overview", (str(part),):
                 view = View(part, clients.rights(connection).namespaces)
-                self._loop.spawn(self._tell(connection, query.number, view), "make an overview")
+                self._loop.spawn(self._send_overview(connection, query.number, view), "make an overview")
             case "trace", (str(namespace), str(name)):
                 clients.send(connection, Answer(query.number, self._record(connection, core, namespace, name)))
             case _:
@@ -113,12 +112,12 @@ class PageService:
             return {"refused": why}
         if len("".join(patterns).encode(errors="replace")) + len(patterns) > PATTERNS_BYTES_MAX:
             return {"refused": f"the namespaces of one key take {PATTERNS_BYTES_MAX} bytes at most"}
-        if self._site is None and own.is_local:
+        if self._server is None and own.is_local:
             try:
                 self._open(Address("127.0.0.1", 0))
             except BadOptions as error:
                 return {"refused": str(error)}
-        if self._site is None:
+        if self._server is None:
             return {}
         if self._certificate is not None:
             with contextlib.suppress(OSError):  # in the middle of being copied
@@ -127,7 +126,7 @@ class PageService:
         fingerprint = self._certificate.fingerprint if self._certificate else ""
         return {"url": self._url, "key": key, "ticket": self._keys.ticket(key, time.time()), "fingerprint": fingerprint}
 
-    async def _tell(self, connection: int, number: int, view: View) -> None:
+    async def _send_overview(self, connection: int, number: int, view: View) -> None:
         try:
             self._daemon.clients.send(connection, Answer(number, await self._overview.document(view)))
         except Exception:  # noqa: BLE001 - it must not end the replica
@@ -143,7 +142,7 @@ class PageService:
             if len(self._recordings) >= RECORDINGS_MAX:
                 return {"refused": f"{RECORDINGS_MAX} objects are being recorded already (RECORDINGS_MAX)"}
             self._recordings[connection] = Recording(namespace, name)
-            core.after_entry = functools.partial(self._look, core)
+            core.after_entry = functools.partial(self._record_entry, core)
         recording = self._recordings[connection]
         recording.look(core.machine, now_us)
         taken = recording.take()
@@ -153,7 +152,7 @@ class PageService:
             taken["changes"] = [change | age for change, age in zip(taken["changes"], aged, strict=True)]
         return taken | {"now_us": now_us}
 
-    def _look(self, core: Replica) -> None:
+    def _record_entry(self, core: Replica) -> None:
         now_us = time.monotonic_ns() // 1000
         for recording in self._recordings.values():
             recording.look(core.machine, now_us)

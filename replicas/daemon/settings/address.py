@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How an address is written, and whether other machines can reach it. Resolves nothing and opens nothing."""
+"""Parses addresses, and tells whether other machines can reach one. Resolves nothing and opens nothing."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from dthreading.wire.text import path_meant
 __all__ = ["ADDRESS_BYTES_MAX", "Address", "BadOptions"]
 
 ADDRESS_BYTES_MAX: Final = 270
-"""A host's name has 253 at most, and the path of a socket about a hundred. All members' addresses are told in one frame
-of each handshake, so seven of them must fit HANDSHAKE_FRAME_BYTES_MAX."""
+"""A host name has at most 253 bytes, and a socket's path about a hundred. Each handshake sends all members' addresses
+in one frame, so seven of them must fit HANDSHAKE_FRAME_BYTES_MAX.
+"""
 
 
 class BadOptions(Exception):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the operator wants DNS to say of the group: the options `domain` and `dns-listen`, checked."""
+"""Checks the DNS options: `domain`, `dns-listen` and `route53`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from replicas.daemon.settings.address import Address, BadOptions
 
-__all__ = ["DomainOptions", "names"]
+__all__ = ["DomainOptions", "domain_options"]
 
 PORT: Final = 53
 
@@ -23,19 +23,19 @@ class DomainOptions(NamedTuple):
     """The hosted zone of Amazon's that has the records, by name or id; "": none."""
 
 
-def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address) -> DomainOptions | None:
+def domain_options(values: dict[str, Any], members: tuple[Address, ...], listen: Address) -> DomainOptions | None:
     """The checked DNS options. `members`: this replica and those that the options name; `listen`: where it listens.
 
     Raises:
         BadOptions: with the one sentence that says what to change.
 
     """
-    route53, told = values.get("route53") or "", values.get("dns_listen")
+    route53, dns_listen = values.get("route53") or "", values.get("dns_listen")
     domain = values.get("domain") or (route53 if "." in route53 else "")
     if route53 and not domain:
         raise BadOptions(f"--route53 {route53} is the id of a hosted zone: say with --domain which name in it is ours")
     if not domain:
-        if told:
+        if dns_listen:
             raise BadOptions("--dns-listen answers questions for the name that --domain gives: it is missing")
         return None
     for module, option, extra in (("dns", "--domain", "server"), ("boto3", "--route53", "route53")):
@@ -50,12 +50,12 @@ def names(values: dict[str, Any], members: tuple[Address, ...], listen: Address)
                 f"{member} lies in --domain {domain}, for which the replicas answer themselves: nobody else would know"
                 " its address; give an address, or a name of another domain"
             )
-    place = Address.parse(told) if told else None if route53 else Address(listen.host, PORT)
+    place = Address.parse(dns_listen) if dns_listen else None if route53 else Address(listen.host, PORT)
     return DomainOptions(domain, place, route53)
 
 
 def _checked(domain: str) -> str:
-    import dns.exception  # noqa: PLC0415 - only who has a name needs it
+    import dns.exception  # noqa: PLC0415 - only --domain needs it
     import dns.name  # noqa: PLC0415
 
     try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica's operator has chosen: the command line, the TOML file, the defaults, and each sentence of refusal.
+"""Parses and checks the server's options, from the command line, the TOML file and the defaults.
 
 option_table.py has the options themselves. Here a file and the environment are read, and nothing else is opened.
 The command line wins over the file, the file over the defaults. The file's keys are the options' names:
@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire import limits
 from dthreading.wire.identity import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.domain import DomainOptions, names
+from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
-from replicas.daemon.settings.placement import Place, joining_anew, locate, told
+from replicas.daemon.settings.placement import Place, explicit_place, joining_anew, locate
 from replicas.paxos.consensus import Timing
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
@@ -56,11 +56,11 @@ class Options:
     restore: Path | None
     """A backup to make a new group of, likewise."""
     print_schema: bool
-    sure: bool
+    confirmed: bool
     address: Address
-    """What others know it by."""
+    """The address that others know it by."""
     listen: Address
-    """What its socket is bound to."""
+    """The address that its socket is bound to."""
     listen_fd: int | None
     cluster: tuple[Address, ...]
     """All members in the order of their ids; just `address` for a group of one."""
@@ -68,11 +68,11 @@ class Options:
     """Replicas of a group that runs, which this one is to join; () when it forms one."""
     replace: str
     """The member, by id or address, whose place it takes; "" for none."""
-    says_where: bool
+    has_explicit_address: bool
     """Whether `address` or `listen` was given explicitly, not derived from a list or a default."""
     flaw: str
     """What is wrong with the options that place it. That is fatal unless its directory says where it belongs."""
-    known_as: int = 0
+    stored_id: int = 0
     """Its id, as its directory has it."""
     data_dir: Path
     memory: bool
@@ -96,9 +96,9 @@ class Options:
     calls_per_second_max: int
     queued_mb_max: int
     names: DomainOptions | None
-    """What it tells DNS; None: nothing."""
+    """The DNS options; None without a domain."""
     metrics: Address | None
-    """Where a monitoring system asks; None: nowhere."""
+    """Where metrics are served, if anywhere."""
     metrics_names: bool
     """Whether the metrics name objects and programs."""
     page: Address | None
@@ -114,17 +114,16 @@ class Options:
 
     @property
     def timing(self) -> Timing:
-        """As consensus takes it."""
         return Timing(heartbeat_ms=self.heartbeat_ms, election_ms=self.election_ms)
 
     @property
     def replica(self) -> int:
         """The id of this replica: at first its place in the list, from 1. One that joins is given it by the group."""
-        return self.known_as or (0 if self.join else self.cluster.index(self.address) + 1)
+        return self.stored_id or (0 if self.join else self.cluster.index(self.address) + 1)
 
 
 def default_data_dir(environment: Mapping[str, str]) -> Path:
-    """Where a replica keeps its log when nobody said: the user's state directory, as the XDG rules have it."""
+    """The user's state directory, by the XDG specification."""
     base = Path(environment.get("XDG_STATE_HOME", ""))
     if not base.is_absolute():  # counts as not set, by the specification of that variable
         try:
@@ -161,7 +160,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
     _check_database(values)
     embedded = values.get("embedded")
     if embedded is not None:
-        # Beside it stand the socket, and the log of whoever started us.
+        # The directory also holds the socket, and the log file that our starter opened.
         values = {**values, "data_dir": str(Path(embedded) / EMBEDDED_DATA)}
         clash = [name for name in ("cluster", "join", "memory", "listen_fd") if values.get(name)]
         if clash:
@@ -178,14 +177,14 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         recover=Path(recover).absolute() if recover is not None else None,
         restore=Path(values["restore"]).absolute() if values.get("restore") else None,
         print_schema=bool(values.get("print_schema")),
-        sure=bool(values.get("yes")),
+        confirmed=bool(values.get("yes")),
         address=place.address,
         listen=place.listen,
         listen_fd=values.get("listen_fd"),
         cluster=place.cluster,
         join=place.join,
         replace=str(values.get("replace") or ""),
-        says_where=told(values) is not None,
+        has_explicit_address=explicit_place(values) is not None,
         flaw=flaw,
         data_dir=data_dir,
         memory=bool(values.get("memory") or database),
@@ -193,7 +192,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         certificates=_certificates(values),
         names_file=Path(values.get("tls_names") or "").absolute(),
         secret_file=_secret_file(values, environment),
-        refuse_old=bool(values.get("refuse_old_clients", False)),
+        refuse_old=bool(values.get("refuse_old_clients")),
         embedded=embedded is not None,
         idle_exit_s=values.get("idle_exit", EMBEDDED_IDLE_S),
         lease_s=values.get("lease", LEASE_S),
@@ -202,13 +201,13 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         connections_max=values.get("connections_max", CONNECTIONS_MAX),
         calls_per_second_max=values.get("calls_per_second_max", CALLS_PER_SECOND_MAX),
         queued_mb_max=values.get("queued_mb_max", QUEUED_MB_MAX),
-        names=names(values, (place.address, *place.cluster), place.listen),
+        names=domain_options(values, (place.address, *place.cluster), place.listen),
         metrics=_metrics(values),
-        metrics_names=bool(values.get("metrics_names", False)),
-        page=_page(values),
+        metrics_names=bool(values.get("metrics_names")),
+        page=_tcp_address(values, "page", "browsers"),
         zone=str(values.get("zone", "")),
         log_level=str(values.get("log_level", "info")).lower(),
-        log_json=bool(values.get("log_json", False)),
+        log_json=bool(values.get("log_json")),
     )
     _check_numbers(options)
     if options.memory and values.get("data_dir"):
@@ -225,7 +224,7 @@ def _located(values: dict[str, Any], data_dir: Path) -> tuple[Place, str]:
     except BadOptions as error:
         if not os.path.exists(data_dir / IDENTITY_NAME):  # noqa: PTH110 - which raises nothing
             raise
-        return told(values) or locate({}), str(error)
+        return explicit_place(values) or locate({}), str(error)
 
 
 PATHS: Final = (
@@ -275,21 +274,15 @@ def _certificates(values: dict[str, Any]) -> Certificates | None:
 
 
 def _metrics(values: dict[str, Any]) -> Address | None:
-    text = values.get("metrics")
-    if text is None:
-        if values.get("metrics_names"):
-            raise BadOptions("--metrics-names says what --metrics tells, so it goes with that")
-        return None
-    address = Address.parse(text)
-    if address.path:
-        raise BadOptions(f"--metrics {text}: monitoring systems ask by TCP, so this is HOST:PORT")
-    return address
+    if values.get("metrics_names") and "metrics" not in values:
+        raise BadOptions("--metrics-names says what --metrics tells, so it goes with that")
+    return _tcp_address(values, "metrics", "monitoring systems")
 
 
-def _page(values: dict[str, Any]) -> Address | None:
-    address = None if values.get("page") is None else Address.parse(values["page"])
+def _tcp_address(values: dict[str, Any], name: str, visitors: str) -> Address | None:
+    address = Address.parse(values[name]) if name in values else None
     if address is not None and address.path:
-        raise BadOptions(f"--page {address}: browsers ask by TCP, so this is HOST:PORT")
+        raise BadOptions(f"--{name} {address}: {visitors} ask by TCP, so this is HOST:PORT")
     return address
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where this replica is: the address that others know it by, the one that its socket is bound to, and the members.
+"""Works out a replica's advertised address, the address that it binds, and its group's members.
 
-The same command may be given on every host of a group. So a replica that was not told which member it is looks which of
-their addresses is this machine's. That resolves names, and connects to nobody.
+The same command may be given on every host of a group. So a replica that is not told which member it is checks which of
+their addresses is this machine's. That resolves names, but connects to nobody.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ __all__ = [
     "DEFAULT_LISTEN",
     "EMBEDDED_SOCKET",
     "Place",
+    "explicit_place",
     "is_everywhere",
     "joining_anew",
     "listening_for",
     "locate",
-    "told",
 ]
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7450"
@@ -46,16 +46,16 @@ class Place(NamedTuple):
     """A replica's addresses, and those of its group."""
 
     address: Address
-    """What others know it by."""
+    """The address that others know it by."""
     listen: Address
-    """What its socket is bound to."""
+    """The address that its socket is bound to."""
     cluster: tuple[Address, ...]
     """All members in the order of their ids; just `address` for a group of one."""
     join: tuple[Address, ...]
 
 
 def locate(values: dict[str, Any]) -> Place:
-    """What the options `listen`, `advertise`, `cluster`, `join`, `listen-fd` and `embedded` come to.
+    """Combines the options `listen`, `advertise`, `cluster`, `join`, `listen-fd` and `embedded`.
 
     Raises:
         BadOptions: with the one sentence that says what to change.
@@ -65,8 +65,8 @@ def locate(values: dict[str, Any]) -> Place:
     if values.get("replace") and not servers:
         raise BadOptions("--replace says whose place a newcomer takes, so it goes with --join")
     advertised = _advertised(values)
-    listen = _listen(values) or _default(members, servers)
-    address = advertised or (_own(members, servers, listen) if is_everywhere(listen) else listen)
+    listen = _listen(values) or _default_listen(members, servers)
+    address = advertised or (_own_address(members, servers, listen) if is_everywhere(listen) else listen)
     if members and address not in members:
         name = "--listen" if advertised is None else "--advertise"
         raise BadOptions(f"{name} {address} is not one of the members in --cluster {values['cluster']}")
@@ -81,8 +81,8 @@ def locate(values: dict[str, Any]) -> Place:
     return Place(address, _bindable(listen), members or (address,), others)
 
 
-def told(values: dict[str, Any]) -> Place | None:
-    """What the options say of this replica alone, without `cluster` and `join`; None: nothing."""
+def explicit_place(values: dict[str, Any]) -> Place | None:
+    """The place that the options give explicitly, ignoring `cluster` and `join`; None if they give none."""
     listen = _listen(values)
     if listen is None:
         return None
@@ -158,16 +158,15 @@ def _servers(values: dict[str, Any]) -> tuple[Address, ...]:
     return tuple(Address.parse(part.strip()) for part in text.split(","))
 
 
-def _default(members: tuple[Address, ...], servers: tuple[Address, ...]) -> Address:
-    """Where to listen when nobody said."""
+def _default_listen(members: tuple[Address, ...], servers: tuple[Address, ...]) -> Address:
     usual = Address.parse(DEFAULT_LISTEN)
     far = [address for address in members or servers if not address.is_local]
     if not far:
         return usual
-    return _own(members, servers, Address("0.0.0.0", DEFAULT_PORT))  # noqa: S104 - only a port is meant
+    return _own_address(members, servers, Address("0.0.0.0", DEFAULT_PORT))  # noqa: S104 - only a port is meant
 
 
-def _own(members: tuple[Address, ...], servers: tuple[Address, ...], listen: Address) -> Address:
+def _own_address(members: tuple[Address, ...], servers: tuple[Address, ...], listen: Address) -> Address:
     """The address at which others reach a replica that listens on all addresses."""
     if members:
         own = [member for member in members if _is_here(member)]
@@ -204,7 +203,7 @@ def _is_here(member: Address) -> bool:
 
 
 def _facing(server: Address) -> str:
-    """The address of this machine on the way to `server`; "": none. Nothing is sent: the system looks it up."""
+    """The source address for the route to `server`; "" if there is none. No packet is sent."""
     for family, host in _resolved(server):
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             try:
@@ -242,12 +241,12 @@ def _everywhere(address: Address) -> Address:
 
 
 def is_everywhere(address: Address) -> bool:
-    """Whether it means every address of this machine, and so none to be found at."""
+    """Whether it is the wildcard address, which can be bound but not dialed."""
     return is_numeric(address.host) and ipaddress.ip_address(address.host).is_unspecified
 
 
 def _address_of(descriptor: int) -> Address:
-    """The address that a listening socket was bound to by whoever handed it to us."""
+    """The address of an inherited listening socket."""
     try:
         with socket.socket(fileno=os.dup(descriptor)) as listening:
             family, name = listening.family, listening.getsockname()

@@ -370,7 +370,7 @@ class _Accepted(Connection):
         message = decode(body)
         if type(message) not in FROM_CLIENT:
             if isinstance(message, Stands):
-                self._clients.stack_requests.told(self.number, message)
+                self._clients.stack_requests.answered(self.number, message)
                 return
             raise ProtocolError(f"{type(message).__name__} from a client")
         check_ints_of_caller(body, message)

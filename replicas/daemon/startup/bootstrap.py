@@ -51,31 +51,30 @@ class Bootstrap:
         self._tick()
 
     def stop(self) -> None:
-        """Say nothing more."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
-    def said(self, source: int, status: FormationStatus) -> None:
+    def step(self, source: int, status: FormationStatus) -> None:
         """Takes another replica's status."""
         if not self._stopped:
             self.formation.step(source, status)
-            self._go_on()
+            self._carry_out()
 
     def link_up(self) -> None:
         """A link has come up: repeat our status, which could not pass it before."""
         if not self._stopped and self.formation.wake_ms is not None:
             self.formation.tick(self.formation.wake_ms)
-            self._go_on()
+            self._carry_out()
 
     def _tick(self) -> None:
         self._timer = None
         # The loop's clock is the daemon's: monotonic, in seconds.
         now_ms = int(self._loop.time() * 1000)
         self.formation.tick(now_ms)
-        self._go_on()
+        self._carry_out()
 
-    def _go_on(self) -> None:
+    def _carry_out(self) -> None:
         output = self.formation.take()
         if output.persist is not None:
             try:

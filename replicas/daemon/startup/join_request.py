@@ -44,7 +44,7 @@ PAUSE_S: Final = 0.5
 ANSWER_S: Final = 5.0
 """How long one replica may take from connect to answer."""
 
-DIFFERS: Final = "it does not share this replica's secret; give both the same file (--secret-file)"
+NOT_SHARED: Final = "it does not share this replica's secret; give both the same file (--secret-file)"
 
 
 class JoinRequestHost(Protocol):
@@ -95,16 +95,16 @@ class JoinRequest:
         self._host = host
         self._hindrances: dict[Address, str] = {}
         """Why the last request to each address failed."""
-        self._strangers: set[Address] = set()
+        self._incompatible: set[Address] = set()
         """Addresses that will never admit us: they have another secret or group."""
-        self._has_met = False
+        self._has_reached_group = False
         self.disk_lost = ""
         """The id of the member that the group has at our address, though our directory is new; "": it has none."""
         self._task: asyncio.Task[None] | None = None
 
     @property
     def hindrance(self) -> str:
-        """What keeps it out, for people; "": nothing, as far as is known."""
+        """What keeps this replica out, for the operator; "" if nothing is known."""
         return "; ".join(dict.fromkeys(self._hindrances.values()))
 
     def looked_for_by(self, member: str) -> None:
@@ -112,20 +112,18 @@ class JoinRequest:
         that member too; otherwise a replica that has lost its disk could not be replaced in place.
         """
         with contextlib.suppress(BadOptions):
-            if not self._has_met and self._hindrances.keys() >= set(self._servers):
-                self._know(member)
+            if not self._has_reached_group and self._hindrances.keys() >= set(self._servers):
+                self._add_server(member)
 
-    def _know(self, server: str) -> None:
+    def _add_server(self, server: str) -> None:
         address = Address.parse(server)
         if address not in self._servers and server != self._address:
             self._servers.append(address)
 
     def start(self) -> None:
-        """Begin to ask."""
         self._task = self._loop.spawn(self._run(), "ask to be admitted")
 
     def stop(self) -> None:
-        """Ask no more."""
         if self._task is not None:
             self._task.cancel()
 
@@ -135,43 +133,43 @@ class JoinRequest:
             server = self._servers[at % len(self._servers)]
             at += 1
             pause_s = PAUSE_S / len(self._servers)
-            self._strangers.discard(server)
+            self._incompatible.discard(server)
             try:
                 answer = await self._ask(server)
             except (NotAuthenticated, _OtherGroup) as error:
-                self._strangers.add(server)
-                self._hinder(server, f"--join {server}: {error}")
-                if self._strangers.issuperset(self._servers):
+                self._incompatible.add(server)
+                self._note_hindrance(server, f"--join {server}: {error}")
+                if self._incompatible.issuperset(self._servers):
                     if not self._replica:
                         self._host.fail(ExitCode.REFUSED, self.hindrance)
                     return
             except (OSError, TimeoutError) as error:
-                number = error.errno or 0  # below 0 it is the resolver's
+                number = error.errno or 0  # negative: an error of the resolver
                 why = os.strerror(number) if number > 0 else error.strerror or str(error) or "no answer"
                 what = "is the address right, and does that replica run?"
-                self._hinder(server, f"cannot join by way of {server} ({why}): {what}")
+                self._note_hindrance(server, f"cannot join by way of {server} ({why}): {what}")
             except _NotAdmitted as trouble:
-                self._hinder(server, str(trouble))
+                self._note_hindrance(server, str(trouble))
             else:
-                if self._heard(answer, server):
+                if self._take_answer(answer, server):
                     return
                 if not answer.get("elsewhere"):
                     at -= 1  # it knows the leader: no need to ask another
                     pause_s = AGAIN_S if answer.get("begun") else PAUSE_S
             await asyncio.sleep(pause_s)
 
-    def _heard(self, answer: dict[str, Any], server: Address) -> bool:
+    def _take_answer(self, answer: dict[str, Any], server: Address) -> bool:
         """Takes an answer. Returns whether it was final."""
         if answer.get("refused"):
             self._host.fail(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
             return True
         for text in answer.get("servers", ()):
-            self._know(text)
+            self._add_server(text)
         if not answer.get("elsewhere"):
-            self._hindrances.clear()  # the leader has spoken
+            self._hindrances.clear()  # this is the leader's answer
         if not answer.get("done"):
             if not answer.get("begun"):
-                self._hinder(server, f"the group answers: {answer.get('say')}")
+                self._note_hindrance(server, f"the group answers: {answer.get('say')}")
             return False
         admission = Admission.decode(answer["admission"])
         if admission is None:
@@ -194,7 +192,7 @@ class JoinRequest:
                 self._relayed.add(server)
                 raise _NotAdmitted(str(error)) from None
             except NotAuthenticated as error:
-                raise NotAuthenticated(DIFFERS) if error is connection.error else error from None
+                raise NotAuthenticated(NOT_SHARED) if error is connection.error else error from None
             except DThreadingError as error:
                 raise _NotAdmitted(str(error)) from None
             finally:
@@ -214,7 +212,7 @@ class JoinRequest:
                 f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
-        self._has_met = True
+        self._has_reached_group = True
 
     def _check_status(self, about: Any, server: Address) -> None:
         """Checks a replica's status: a durable replica may join only a durable group, and likewise for `--memory`."""
@@ -237,8 +235,8 @@ class JoinRequest:
             )
         raise _OtherGroup(sentence)
 
-    def _hinder(self, server: Address, sentence: str) -> None:
-        if self._replica and server in self._strangers and sentence != self._hindrances.get(server):
+    def _note_hindrance(self, server: Address, sentence: str) -> None:
+        if self._replica and server in self._incompatible and sentence != self._hindrances.get(server):
             log.warning("%s. This replica goes on as its directory says", sentence)
         self._hindrances[server] = sentence
 

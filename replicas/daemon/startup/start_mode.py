@@ -35,14 +35,14 @@ def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
             then the wrong one, or a copy.
 
     """
-    replica, history = _past(storage)
+    replica, history = _history(storage)
     known = [member.address for configuration in history for member in configuration.members if member.id == replica]
     if not known:  # it is new, or a newcomer that has not learned of itself yet
-        if options.flaw and not (replica and options.says_where and not is_everywhere(options.address)):
+        if options.flaw and not (replica and options.has_explicit_address and not is_everywhere(options.address)):
             raise BadOptions(options.flaw)
-        return replace(options, known_as=replica)
+        return replace(options, stored_id=replica)
     members = dialable({member.id: member.address for member in history[-1].members if member.id != replica})
-    is_meant = options.says_where or not (options.flaw or options.join)
+    is_meant = options.has_explicit_address or not (options.flaw or options.join)
     if not members and is_meant and not is_everywhere(options.address):
         address = options.address  # a group of one may move: no peer has to find it
     else:
@@ -52,10 +52,10 @@ def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
     flaw = options.flaw
     if len(options.cluster) > 1 and set(map(str, options.cluster)) not in lists:
         flaw = f"--cluster names {', '.join(map(str, options.cluster))}, which it has never known as its group"
-    return replace(_at(address, replica, options), cluster=cluster, known_as=replica, flaw=flaw)
+    return replace(_relocated(address, replica, options), cluster=cluster, stored_id=replica, flaw=flaw)
 
 
-def _past(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]]:
+def _history(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]]:
     """The replica's id, and the configurations that its directory has, the latest last; 0 and none, if it is new."""
     identity, durable = storage.identity, storage.recovered.durable
     assert identity is not None
@@ -66,10 +66,10 @@ def _past(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]]:
     return replica, [genesis, durable.configuration or genesis, *changes]
 
 
-def _at(address: Address, replica: int, options: Options) -> Options:
-    if address == options.address and (options.says_where or not options.flaw):
+def _relocated(address: Address, replica: int, options: Options) -> Options:
+    if address == options.address and (options.has_explicit_address or not options.flaw):
         return options
-    listen = listening_for(address, options.listen if options.says_where else None)
+    listen = listening_for(address, options.listen if options.has_explicit_address else None)
     if listen is None:
         raise BadOptions(
             f"{options.data_dir} is that of replica {replica} at {address}, but this one was started at"
@@ -82,7 +82,7 @@ def _at(address: Address, replica: int, options: Options) -> Options:
 
 
 def beginning(options: Options, storage: Storage | MemoryStorage, now_ms: int) -> Formation | Admission | None:
-    """Its part in forming the group, or the admission that its directory holds; None: it has to ask for one."""
+    """The replica's part in forming its group, or the admission in its directory; None if it has to ask to join."""
     assert storage.identity is not None
     known = storage.identity.formation
     admission = Admission.decode(known) if known is not None else None

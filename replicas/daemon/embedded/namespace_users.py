@@ -21,11 +21,11 @@ __all__ = ["NamespaceUsers"]
 
 FORK_SERVER: Final = "from multiprocessing.forkserver import"
 SPAWNED: Final = ("from multiprocessing.spawn import", FORK_SERVER)
-"""How the text begins that `multiprocessing` starts an interpreter with."""
+"""How the `-c` argument begins with which `multiprocessing` starts an interpreter."""
 
 
 class NamespaceUsers:
-    """Who uses which namespaces, and who is still there.
+    """The processes that use each namespace.
 
     Args:
         grace_s: how long a namespace without known users is kept. It was used before this replica started, or by
@@ -45,7 +45,7 @@ class NamespaceUsers:
             self._users.setdefault(namespace, set()).update(program)
 
     def keep(self, namespace: str, now_s: float) -> bool:
-        """Whether a namespace without sessions is still somebody's."""
+        """Whether a namespace without sessions still has a live user."""
         run = run_in(namespace)
         if run:
             return is_alive(run)
@@ -72,11 +72,11 @@ class NamespaceUsers:
 
 
 def program_of(pid: int) -> Iterator[str]:
-    """That process, and those above it that have forked it or started it by `multiprocessing`."""
+    """That process, and its ancestors that forked it or started it through `multiprocessing`."""
     process = find(pid)
     while process is not None:
         words = process.words
-        if not any(word.startswith(FORK_SERVER) for word in words):  # which lives a moment longer than its program
+        if not any(word.startswith(FORK_SERVER) for word in words):  # the fork server briefly outlives its program
             yield str(process)
         above = find(process.parent)
         if above is None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page over HTTP: its files for whoever asks, and the overview, round after round, for whoever has a key.
+"""The page's HTTP server: static files for everybody, and a stream of overviews for the holder of a key.
 
 The key is in the address's fragment, which browsers do not send, and comes here in a header. So it is in no log and no
 referrer, and there is no cookie for another site to exploit.
@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import NAME_BYTES_MAX
+from replicas.daemon.http_server import HttpServer, Parts, Request, Response
 from replicas.daemon.log_output import log
-from replicas.daemon.metrics.web import Page, Parts, Request, Web
 from replicas.daemon.page.overview import Overview, View
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from replicas.daemon.page.page_keys import PageKeys
 
-__all__ = ["Site"]
+__all__ = ["PageServer"]
 
 FILES: Final = {
     "/": ("index.html", "text/html; charset=utf-8"),
@@ -37,19 +37,19 @@ FILES: Final = {
 }
 
 READERS_MAX: Final = 100
-"""Browsers that are served at one time, each with a descriptor. One in a hidden tab hangs up."""
+"""The most browsers that are served at one time, at a descriptor each. A hidden tab disconnects."""
 
-NO_KEY: Final = Page.of(HTTPStatus.FORBIDDEN, "this takes a key that is still good: `dthreading page` makes one")
+NO_KEY: Final = Response.of(HTTPStatus.FORBIDDEN, "this takes a key that is still good: `dthreading page` makes one")
 
 
-class Site(Web):
-    """The page's HTTP server.
+class PageServer(HttpServer):
+    """Serves the page.
 
     Args:
         overview: what is shown.
         keys: checks who may see it.
         names: this replica's host names; numeric addresses are always accepted.
-        tls: what encrypts, beyond this machine.
+        tls: None on loopback.
 
     """
 
@@ -61,16 +61,16 @@ class Site(Web):
         self._names = {"localhost", *(name.lower() for name in names)}
         self._readers = 0
 
-    async def _file(self, name: str, content_type: str, request: Request) -> Page:
-        return self._misdirected(request) or Page(HTTPStatus.OK, _content(name), content_type)
+    async def _file(self, name: str, content_type: str, request: Request) -> Response:
+        return self._misdirected(request) or Response(HTTPStatus.OK, _content(name), content_type)
 
-    async def _key(self, request: Request) -> Page:
+    async def _key(self, request: Request) -> Response:
         if refusal := self._misdirected(request):
             return refusal
         key = self._keys.redeem(_bearer(request), time.time())
-        return Page(HTTPStatus.OK, key.encode()) if key else NO_KEY
+        return Response(HTTPStatus.OK, key.encode()) if key else NO_KEY
 
-    async def _overview(self, request: Request) -> Page:
+    async def _overview(self, request: Request) -> Response:
         if refusal := self._misdirected(request):
             return refusal
         key = _bearer(request)
@@ -78,11 +78,11 @@ class Site(Web):
         if namespaces is None:
             return NO_KEY
         if self._readers >= READERS_MAX:
-            return Page.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{READERS_MAX} browsers are here already")
+            return Response.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{READERS_MAX} browsers are here already")
         query = request.query
         opened = (query.get("namespace", ""), query["open"]) if "open" in query else ()
         view = View(query.get("name", "")[:NAME_BYTES_MAX], namespaces, opened)
-        return Page(HTTPStatus.OK, b"", "application/x-ndjson", self._rounds(key, view))
+        return Response(HTTPStatus.OK, b"", "application/x-ndjson", self._rounds(key, view))
 
     async def _rounds(self, key: str, view: View) -> Parts:
         self._readers += 1
@@ -91,13 +91,13 @@ class Site(Web):
                 yield await self._source.document(view)
                 await asyncio.sleep(self._source.ends_s - asyncio.get_running_loop().time())
         except ConnectionError:
-            return  # the browser says so, and comes again
+            return  # the browser shows that, and reconnects
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("the overview cannot be made")
         finally:
             self._readers -= 1
 
-    def _misdirected(self, request: Request) -> Page | None:
+    def _misdirected(self, request: Request) -> Response | None:
         """Refuses unknown host names, against DNS rebinding: a site that points its name here would share the page's
         origin.
         """
@@ -109,7 +109,7 @@ class Site(Web):
         if host in self._names:
             return None
         why = "this replica is not known by that name: use the address that `dthreading page --print` writes"
-        return Page.of(HTTPStatus.MISDIRECTED_REQUEST, why)
+        return Response.of(HTTPStatus.MISDIRECTED_REQUEST, why)
 
 
 def _bearer(request: Request) -> str:

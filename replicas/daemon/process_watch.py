@@ -25,7 +25,7 @@ __all__ = ["ProcessWatch"]
 PIDFD_OPEN: Final = 434
 """The number of the system call, on all architectures alike."""
 
-EXECUTED_S: Final = 0.05
+EXEC_S: Final = 0.05
 """How long after the end of its connection a process is checked: as a rule its next program is loaded by then."""
 
 
@@ -49,35 +49,34 @@ class ProcessWatch:
         """By session, the pid and stack address of its process."""
 
     def watch(self, processes: Mapping[int, int]) -> None:
-        """By session, the process to be watched from now on; 0: not any more."""
+        """Takes the pid to watch for each session; 0 ends the watch."""
         for session, process in processes.items():
             if not process:
                 self._forget(session)
             elif session not in self._watched and len(self._watched) < self._most:
                 self._watch(session, process)
 
-    def left(self, session: int | None) -> None:
+    def disconnected(self, session: int | None) -> None:
         """The connection of that session has ended."""
         if session is not None and session in self._programs:
-            self._loop.call_later(EXECUTED_S, self._look_again, session)
+            self._loop.call_later(EXEC_S, self._check_exec, session)
 
-    def _look_again(self, session: int, waited_s: float = EXECUTED_S) -> None:
+    def _check_exec(self, session: int, waited_s: float = EXEC_S) -> None:
         process, stack = self._programs.get(session, (0, 0))
         now = stack_of(process) if stack else 0
         if stack and not now:
-            self._loop.call_later(2 * waited_s, self._look_again, session, 2 * waited_s)  # it is being loaded
+            self._loop.call_later(2 * waited_s, self._check_exec, session, 2 * waited_s)  # it is being loaded
         elif now != stack:
             self._forget(session)
             self._died(session)
 
     def close(self) -> None:
-        """Watches nobody any more."""
         for session in list(self._watched):
             self._forget(session)
 
     def _watch(self, session: int, process: int) -> None:
         try:
-            descriptor = _descriptor_of(process)
+            descriptor = _open_pidfd(process)
         except ProcessLookupError:
             self._loop.soon(lambda: self._died(session))
         except OSError:
@@ -89,9 +88,9 @@ class ProcessWatch:
 
     def _ready(self, session: int) -> None:
         # The event may be for another file that had the same descriptor a moment ago.
-        looking = select.poll()
-        looking.register(self._watched[session], select.POLLIN)
-        if looking.poll(0):
+        probe = select.poll()
+        probe.register(self._watched[session], select.POLLIN)
+        if probe.poll(0):
             self._forget(session)
             self._died(session)
 
@@ -103,7 +102,7 @@ class ProcessWatch:
             os.close(descriptor)
 
 
-def _descriptor_of(process: int) -> int:
+def _open_pidfd(process: int) -> int:
     """A pidfd, which becomes readable when that process ends.
 
     Raises:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["LegacyNames"]
 
 TYPED: Final = ("-", "-c")
-"""What stands for the script in such a path where there was none."""
+"""What takes the script's place in such a path if the program came from standard input or `-c`."""
 
 TESTERS: Final = frozenset({"pytest", "py.test", "unittest"})
 """Objects under these programs belong to tests, and are not moved."""
@@ -92,7 +92,7 @@ class LegacyNames:
 
 
 def _is_script(namespace: str) -> bool:
-    """Whether it is the path of a script, as version 0.1.0 has it, and not a project or somebody's own word."""
+    """Whether it is the path of a script, as in version 0.1.0, rather than a project or a configured name."""
     if not namespace.startswith("/"):
         return False
     is_named_so = namespace.endswith(".py") or os.path.basename(namespace) in TYPED

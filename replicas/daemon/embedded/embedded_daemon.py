@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
+from replicas.daemon.embedded.legacy_names import LegacyNames
+from replicas.daemon.embedded.namespace_users import NamespaceUsers
+from replicas.daemon.embedded.presence import Presence
 from replicas.daemon.log_output import log
-from replicas.daemon.neighbours.legacy_names import LegacyNames
-from replicas.daemon.neighbours.namespace_users import NamespaceUsers
-from replicas.daemon.neighbours.presence import Presence
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
 
@@ -25,7 +25,7 @@ __all__ = ["EmbeddedDaemon"]
 IDLE_POLL_S: Final = 0.25
 """How often to check whether the group is still needed; fewer than five wake-ups a second."""
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often to look for namespaces whose programs have gone. A namespace is also checked when a program comes to it."""
 
 SWEEP_S: Final = 60.0
@@ -37,15 +37,15 @@ class EmbeddedDaemon(Daemon):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._programs = NamespaceUsers(self.options.lease_s)
-        self._former: LegacyNames | None = None
+        self._users = NamespaceUsers(self.options.lease_s)
+        self._legacy: LegacyNames | None = None
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
         """None until the first client has its session; by then the state of this replica's last run is recovered."""
 
     def start(self) -> None:
         super().start()
-        self.loop.call_later(LOOK_S, self._look)
+        self.loop.call_later(POLL_S, self._poll)
 
     async def run(self) -> None:
         """Also returns once the group has been idle for a while, or when its socket is removed: new programs would then
@@ -71,11 +71,11 @@ class EmbeddedDaemon(Daemon):
     def client_said(self, connection: int, message: ToReplica, body: bytes) -> None:
         if self.core is not None:
             if self._sweep_at_s is None and not isinstance(message, Open | Resume | Query):
-                self._end_the_absent()
+                self._expire_ended()
             match message:
                 case Attach(namespace=namespace):
                     self._used(connection, namespace)
-                    self._find(message)
+                    self._move_legacy(message)
                 case Open(namespace=namespace):  # clients of version 0.1.0 name it here
                     self._used(connection, namespace)
                 case Resume(session=session) if session in self.core.machine.sessions:
@@ -85,18 +85,20 @@ class EmbeddedDaemon(Daemon):
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         if query.question == "ends":
-            self.clients.send(connection, Answer(query.number, self._left_by(self.clients.process(connection))))
+            self.clients.send(
+                connection, Answer(query.number, self._queues_lost_with(self.clients.process(connection)))
+            )
         elif query.question == "home" and self.core is not None:
             match query.arguments:
                 case str() as script, str() as name, str() as kind, str() as asking:
-                    namespace = self._known_former().namespace_of_pickled(script, name, kind, asking)
+                    namespace = self._legacy_names().namespace_of_pickled(script, name, kind, asking)
                     self.clients.send(connection, Answer(query.number, namespace))
                 case _:
                     raise ProtocolError("home takes a path, a name, a kind and a project")
         else:
             super().asked(connection, query, body)
 
-    def _end_the_absent(self) -> None:
+    def _expire_ended(self) -> None:
         """Expires the sessions of programs that ended while this replica was down, so that nobody waits for their
         leases.
         """
@@ -109,50 +111,50 @@ class EmbeddedDaemon(Daemon):
 
     def _used(self, connection: int, namespace: str) -> None:
         """Notes that a program uses the namespace, after resetting what ended programs have left there."""
-        self._put_back(namespace)
-        self._programs.uses(self.clients.process(connection), namespace)
+        self._reset_if_unused(namespace)
+        self._users.uses(self.clients.process(connection), namespace)
 
-    def _find(self, wanted: Attach) -> None:
+    def _move_legacy(self, wanted: Attach) -> None:
         """Moves the object here, if programs of version 0.1.0 have left it in another namespace."""
         assert self.core is not None
-        former = self._known_former().former_namespace(wanted)
+        former = self._legacy_names().former_namespace(wanted)
         if former is not None:
             self._wake()
             self.core.move(former, wanted.name, wanted.namespace)
 
-    def _known_former(self) -> LegacyNames:
+    def _legacy_names(self) -> LegacyNames:
         assert self.core is not None
-        if self._former is None:
-            self._former = LegacyNames(self.core.machine.registry)
+        if self._legacy is None:
+            self._legacy = LegacyNames(self.core.machine.registry)
             if self.core.machine.registry.inherited is None:
                 self._wake()
                 self.core.inherit()
-        return self._former
+        return self._legacy
 
-    def _put_back(self, namespace: str) -> None:
+    def _reset_if_unused(self, namespace: str) -> None:
         assert self.core is not None
-        if namespace in self.core.machine.idle_namespaces and not self._programs.keep(namespace, time.monotonic()):
+        if namespace in self.core.machine.idle_namespaces and not self._users.keep(namespace, time.monotonic()):
             self._wake()
             self.core.put_back(namespace)
-            self._programs.forget(namespace)
+            self._users.forget(namespace)
 
-    def _look(self) -> None:
-        self.loop.call_later(LOOK_S, self._look)
+    def _poll(self) -> None:
+        self.loop.call_later(POLL_S, self._poll)
         if self.core is not None and not self._halted:
             for namespace in list(self.core.machine.idle_namespaces):
-                self._put_back(namespace)
+                self._reset_if_unused(namespace)
             if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:
                 self._sweep_at_s = time.monotonic() + SWEEP_S
                 self._presence.sweep(session.nonce for session in self.core.machine.sessions.values())
 
-    def _left_by(self, pid: int) -> list[tuple[str, str, int]]:
+    def _queues_lost_with(self, pid: int) -> list[tuple[str, str, int]]:
         """The unnamed queues that end with that process although there are items in them: (kind, name, items)."""
         if self.core is None:
             return []
         namespaces = self.core.machine.registry.namespaces
         queues = [
             (known.kind, known.name, known.summary().get("size", 0))
-            for namespace in self._programs.ends(pid)
+            for namespace in self._users.ends(pid)
             if namespace in namespaces
             for known in namespaces[namespace].automatic.values()
         ]

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A thread for blocking disk work, which reports its first error to the loop."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+__all__ = ["Worker"]
+
+CLOSE_S: Final = 2.0
+"""How long `close` waits for the running job: a disk that hangs must not keep the process alive."""
+
+
+class Worker:
+    """Runs jobs in order. The thread starts with the first one.
+
+    Args:
+        name: of the thread.
+        failed: called in the loop with what a job has raised. No job runs after that.
+
+    """
+
+    def __init__(self, name: str, loop: asyncio.AbstractEventLoop, failed: Callable[[Exception], None]) -> None:
+        self._loop = loop
+        self._failed = failed
+        self._jobs: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self.stopped = False
+        """Set by an error and by `close`. Long jobs check it."""
+
+    def submit(self, job: Callable[[], object]) -> None:
+        if self._thread.ident is None:
+            self._thread.start()
+        self._jobs.put(job)
+
+    def close(self) -> None:
+        """Ends the thread after the running job, and drops the others."""
+        self.stopped = True
+        if self._thread.is_alive():
+            self._jobs.put(None)
+            self._thread.join(CLOSE_S)
+
+    def _run(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            if self.stopped:
+                continue
+            try:
+                job()
+            except Exception as error:  # noqa: BLE001 - if the thread died silently, its owner would wait for ever
+                self.stopped = True
+                self._loop.call_soon_threadsafe(self._failed, error)
