@@ -80,7 +80,7 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
         if time.monotonic() > until:
             raise GroupUnreachable(f"it has not written its snapshot within {TIMEOUT_S:g} s")
         time.sleep(POLL_S)
-    checking = BackupChecker()
+    checker = BackupChecker()
     aside = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:
         with _writing(path):
@@ -90,9 +90,9 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
             while part:
                 with _writing(path):
                     _write(file, part)
-                checking.saw(part)
+                checker.update(part)
                 part = ask("backup.next")
-            if not checking.is_whole:
+            if not checker.is_whole:
                 raise GroupUnreachable("what came is not what it has sent: try again")
             with _writing(path):
                 os.fsync(file)
@@ -102,7 +102,7 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
             aside.replace(path)
     finally:
         aside.unlink(missing_ok=True)
-    return slot, checking.size
+    return slot, checker.size
 
 
 def _write(file: int, part: bytes) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may talk to whom: the handshake of both ends as state machines without I/O.
+"""The authentication handshake: both ends as state machines without I/O.
 
     connector                              acceptor
     Hello(nonce a)                  ->
@@ -92,7 +92,7 @@ class Binding(NamedTuple):
 
     @classmethod
     def to_address(cls, address: tuple[str | int, ...]) -> Self:
-        """A plain TCP connection, by the acceptor's end of it as the system writes it: host and port, and more."""
+        """A plain TCP connection, by the socket address of the acceptor's end."""
         host = str(address[0]).removeprefix("::ffff:")
         return cls(f"tcp {host} {address[1]}", local=is_loopback(host))
 
@@ -133,7 +133,7 @@ def _unbound_mac(secret: bytes | None, side: bytes, role: int, connector_nonce: 
     return hmac.digest(secret, text, "sha256")
 
 
-_WHY_LEFT: Final = {
+_WHY_ABORTED: Final = {
     "not_authenticated": "its secret is another than this server's",
     ENCRYPT: "something passes it on between the two, so it comes again encrypted",
 }
@@ -149,7 +149,7 @@ class Connector:
         self._nonce = (NEWER if key is None else BINDS) + nonce[len(BINDS) :]
         self._binding = UNIX
         self.satisfied = False
-        """Whether the acceptor has proved itself. Nothing else that it says is trusted before that."""
+        """Whether the acceptor has proved itself. Nothing else that it sends is trusted before that."""
 
     def hello(self, binding: Binding) -> Hello | Claim:
         """The first frame, once there is a connection.
@@ -163,7 +163,7 @@ class Connector:
         if self._key is None or not self._key.grant:
             return hello
         with loading():
-            from dthreading.wire.grants import Grant  # noqa: PLC0415 - brings dates, which few need
+            from dthreading.wire.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
 
         if Grant.parse(self._key.grant).certificate != binding.text.removeprefix("tls "):
             raise NotAuthenticated(
@@ -191,7 +191,7 @@ class Connector:
 
     @staticmethod
     def parting(error: NotAuthenticated) -> Rejected:
-        """The message for the log of an acceptor whose challenge was not accepted."""
+        """The last message to an acceptor whose challenge was not accepted, for its log."""
         return Rejected(ENCRYPT if isinstance(error, Relayed) else "not_authenticated", "")
 
     def _bound(self, challenge: BoundChallenge) -> bytes | None:
@@ -227,15 +227,15 @@ class Connector:
 
 
 class Acceptor:
-    """The side that listened. Feed it what came; it gives the answer and, in the end, the role of the connector.
+    """The side that listens. `step` takes each frame and returns the answer; in the end `role` is set.
 
     Args:
-        keys: what it accepts; None on a Unix socket.
+        keys: the secrets that it accepts; None on a Unix socket.
         nonce: fresh random bytes.
         rights: of the connector, if it has shown a certificate that was checked.
         binding: how it sees the connection.
         now_s: the time, in seconds since 1970.
-        unbound: whether it takes connectors that know no binding, on this machine alone.
+        unbound: whether it accepts local connectors of version 0.1.0, which know no binding.
 
     """
 
@@ -258,7 +258,7 @@ class Acceptor:
         """What the connector may do, once it is authenticated."""
         self._takes_unbound = unbound
         self._expected: dict[bytes, Key | None] = {}
-        """The proofs that would do, each with the key that it proves."""
+        """The valid proofs, each with the key that it proves."""
         self._role: Role | None = None
         """The role that the connector asked for in its Hello."""
         self.role: Role | None = None
@@ -276,7 +276,7 @@ class Acceptor:
         """One handshake frame; None means that the connector is authenticated: answer with Welcome.
 
         Raises:
-            ProtocolError: not what belongs here.
+            ProtocolError: a message out of place.
 
         """
         match message:
@@ -285,7 +285,7 @@ class Acceptor:
             case Proof() if self._role is not None and self.role is None:
                 return self._check(self._role, message)
             case Rejected(code=code) if self._role is not None and self.role is None:
-                raise ProtocolError(_WHY_LEFT.get(code, "it ended the handshake"))
+                raise ProtocolError(_WHY_ABORTED.get(code, "it ended the handshake"))
             case _:
                 raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
 
@@ -312,15 +312,15 @@ class Acceptor:
             return Rejected("not_authenticated", "this server knows no secret: it asks for a certificate (tls_cert)")
         if isinstance(hello, Claim):
             return self._challenge_granted(hello, self._keys)
-        proves = [(key.secret, key) for key in self._keys.all]
-        return self._challenge(hello, proves) if binds else self._challenge_unbound(hello, self._keys)
+        candidates = [(key.secret, key) for key in self._keys.all]
+        return self._challenge(hello, candidates) if binds else self._challenge_unbound(hello, self._keys)
 
-    def _challenge(self, hello: Hello | Claim, proves: list[tuple[bytes, Key]]) -> BoundChallenge:
-        """`proves`: each key that the connector may know, with the secret that it derives from."""
+    def _challenge(self, hello: Hello | Claim, candidates: list[tuple[bytes, Key]]) -> BoundChallenge:
+        """`candidates`: each key that the connector may know, with the secret that it derives from."""
         fields = (b"%d" % hello.role, hello.nonce, self._nonce, self._binding.text.encode())
-        self._expected = {_mac(known, b"connector", *fields): key for known, key in proves}
+        self._expected = {_mac(known, b"connector", *fields): key for known, key in candidates}
         return BoundChallenge(
-            self._nonce, self._binding.text, tuple(_mac(known, b"acceptor", *fields) for known, _ in proves)
+            self._nonce, self._binding.text, tuple(_mac(known, b"acceptor", *fields) for known, _ in candidates)
         )
 
     def _challenge_granted(self, claim: Claim, keys: Keys) -> BoundChallenge | Rejected:
@@ -329,10 +329,10 @@ class Acceptor:
         from dthreading.wire.grants import Grant, key_of  # noqa: PLC0415 - as above
 
         self.grant = grant = Grant.parse(claim.grant)
-        made_of = [(key_of(claim.grant, key.secret), key) for key in keys.all if key.group == grant.group]
-        if not made_of:
+        derived = [(key_of(claim.grant, key.secret), key) for key in keys.all if key.group == grant.group]
+        if not derived:
             return Rejected("not_authenticated", f"the grant {grant.id} was made of another secret than this server's")
-        return self._challenge(claim, made_of)
+        return self._challenge(claim, derived)
 
     def _challenge_unbound(self, hello: Hello, keys: Keys) -> Challenge | Rejected:
         self.is_unbound = True
@@ -354,7 +354,7 @@ class Acceptor:
         return Rejected("not_authenticated", "this server's secret is another than the client's")
 
     def _objection(self, role: Role) -> str:
-        """Why the authenticated connector is refused all the same; "" if it is admitted."""
+        """Why the connector is refused although it is authenticated; "" if it is admitted."""
         grant = self.grant
         if grant is not None:
             assert self._keys is not None

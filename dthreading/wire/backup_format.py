@@ -35,7 +35,7 @@ class BackupChecker:
         self._last = b""
         self.size = 0
 
-    def saw(self, part: bytes) -> None:
+    def update(self, part: bytes) -> None:
         """Takes the next bytes."""
         self.size += len(part)
         self._last += part
@@ -49,7 +49,7 @@ class BackupChecker:
 
 
 def sealed(state: Iterable[bytes], group: str, time_s: int) -> Iterator[bytes]:
-    """The file, in parts of `PART_BYTES`, however the state is cut. `time_s`: when it is made, since 1970."""
+    """The backup file for a state, in parts of `PART_BYTES`. `time_s`: when it is made, in Unix time."""
     about = pack((group, time_s))
     end = about + len(about).to_bytes(_LENGTH_BYTES, "big")
     total, pending = hashlib.blake2b(digest_size=CHECKSUM_BYTES), bytearray()
@@ -80,18 +80,18 @@ class Backup(NamedTuple):
             ProtocolError: it is no backup, or not as it was written; says which.
 
         """
-        checking = BackupChecker()
+        checker = BackupChecker()
         with path.open("rb") as file:
             head = file.read(len(_HEAD))
             if head != _HEAD:
                 newer = " that this version can read: it was made by a newer one" if head.startswith(_KIND) else ""
                 raise ProtocolError(f"{path} is no backup{newer}; `dthreading backup FILE` makes one")
-            checking.saw(head)
+            checker.update(head)
             while part := file.read(PART_BYTES):
-                checking.saw(part)
-            if not checking.is_whole:
+                checker.update(part)
+            if not checker.is_whole:
                 raise ProtocolError(f"{path} is damaged or cut short: its checksum is not that of what it holds")
-            end = checking.size - CHECKSUM_BYTES - _LENGTH_BYTES
+            end = checker.size - CHECKSUM_BYTES - _LENGTH_BYTES
             file.seek(end)
             length = int.from_bytes(file.read(_LENGTH_BYTES), "big")
             file.seek(end - length)

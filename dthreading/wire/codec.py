@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Messages <-> frame bodies. The only place of msgpack on the wire.
+"""Encodes messages as frame bodies with msgpack, and decodes them.
 
 A `Codec` is made from a table of tags and named-tuple classes; what a frame of each class may hold is in schema.py.
 Whatever is wrong with a body, `decode` raises `ProtocolError` and nothing else: msgpack itself raises half a dozen
 types.
+
 Ints beyond 64 bits travel as msgpack's extension type 1, so any int that Python can hold arrives as itself, up to
 INT_BYTES_MAX from a client.
 """
@@ -18,7 +19,7 @@ from msgpack import ExtType, Packer, unpackb
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import messages
-from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
+from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import ELEMENTS_MAX, ELEMENTS_PER_FRAME_MAX, INT_BYTES_MAX
 from dthreading.wire.schema import compiled
 
@@ -39,12 +40,12 @@ _BIG_INT: Final = 1
 _SUM_BYTES: Final = 8
 """How much longer an int of ours may be than a client's largest, since replicas add them up (semaphores do)."""
 
-_AROUND: Final = 64
+_WRAPPER_ELEMENTS: Final = 64
 """How many more elements a record of ours may have than a frame, since it wraps a client's call. A snapshot with a
 record that cannot be read back would keep every replica from starting.
 """
 
-_KEPT_BYTES: Final = 64 * 1024
+_POOLED_BYTES_MAX: Final = 64 * 1024
 """A packer keeps a buffer for the largest value that it has packed; above this size it is discarded."""
 
 M = TypeVar("M", bound=tuple[Any, ...])
@@ -54,7 +55,7 @@ M = TypeVar("M", bound=tuple[Any, ...])
 
 
 def _pack_other(value: object) -> ExtType:
-    # msgpack asks here about ints out of its range, too.
+    # msgpack also calls this for ints beyond 64 bits.
     if isinstance(value, int):
         return ExtType(_BIG_INT, value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True))
     raise TypeError(f"{type(value).__name__} cannot travel in a message")
@@ -79,7 +80,7 @@ def packing(pack_other: Callable[[object], ExtType], surrogates: str = "strict")
         except IndexError:
             packer = Packer(default=pack_other, unicode_errors=surrogates).pack
         packed = packer(value)
-        if len(packed) <= _KEPT_BYTES:
+        if len(packed) <= _POOLED_BYTES_MAX:
             give(packer)
         return packed
 
@@ -118,12 +119,12 @@ def unpack(body: bytes) -> Any:
         ProtocolError: for whatever is wrong with the bytes.
 
     """
-    return _unpack(body, _unpack_extension, ELEMENTS_PER_FRAME_MAX + _AROUND)
+    return _unpack(body, _unpack_extension, ELEMENTS_PER_FRAME_MAX + _WRAPPER_ELEMENTS)
 
 
 def unpack_state(body: bytes) -> Any:
     """The inverse of `pack_state`; raises as `unpack`."""
-    return _unpack(body, _unpack_extension, ELEMENTS_PER_FRAME_MAX + _AROUND, "surrogatepass")
+    return _unpack(body, _unpack_extension, ELEMENTS_PER_FRAME_MAX + _WRAPPER_ELEMENTS, "surrogatepass")
 
 
 def _unpack(
@@ -135,8 +136,7 @@ def _unpack(
     longest = SHORT_BYTES
     if len(body) > SHORT_BYTES:
         longest = min(len(body), ELEMENTS_MAX)
-        if is_suspect(body):
-            survey(body, elements)
+        check_cost(body, elements)
     try:
         return unpackb(
             body,
@@ -158,7 +158,7 @@ Flaw: TypeAlias = Callable[[Any], str | None]
 
 
 class _Checks(dict[int, _Check]):
-    """By tag, the compiled check of its class: compiled when its first message comes."""
+    """The compiled check of each tag's class, compiled when its first message comes."""
 
     def __init__(self, table: Mapping[int, type], natural: Iterable[type], flaws: Mapping[type, Flaw]) -> None:
         super().__init__()
@@ -193,8 +193,8 @@ class Codec(Generic[M]):
 
     Args:
         table: tag -> named-tuple class. Tags are small ints, and never change their meaning within a protocol version.
-        natural: those of the classes whose ints are all from 0 to 2**63 - 1.
-        flaws: what else has to be looked at in messages of some of them.
+        natural: the classes whose ints are all from 0 to 2**63 - 1.
+        flaws: by class, a further check of its messages.
 
     """
 
@@ -202,16 +202,12 @@ class Codec(Generic[M]):
         self, table: Mapping[int, type], natural: Iterable[type] = (), flaws: Mapping[type, Flaw] | None = None
     ) -> None:
         assert len(set(table.values())) == len(table), "one tag for each class"
-        self._heads = {cls: (tag,) for tag, cls in table.items()}
+        self._tags = {cls: (tag,) for tag, cls in table.items()}
         self._checks = _Checks(table, natural, flaws or {})
 
     def encode(self, message: M) -> bytes:
         """The frame body of `message`."""
-        return pack(self._heads[type(message)] + message)
-
-    def tag(self, message_class: type) -> int:
-        """The tag of a class: for callers that encode a hot message by hand."""
-        return self._heads[message_class][0]
+        return pack(self._tags[type(message)] + message)
 
     def decode(self, body: bytes) -> M:
         """The message that `body` holds.

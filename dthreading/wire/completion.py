@@ -14,7 +14,7 @@ SHELLS: Final = ("bash", "zsh", "fish")
 
 
 def add_completion(parser: argparse.ArgumentParser) -> None:
-    """Add the option to a program's parser."""
+    """Adds the option to a program's parser."""
     about = "print a completion script, and exit (needs the extra `completion`)"
     parser.add_argument("--completion", action=_Completion, choices=SHELLS, default=argparse.SUPPRESS, help=about)
 

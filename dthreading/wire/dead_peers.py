@@ -36,7 +36,7 @@ SILENT_MS: Final = 1000
 loses nothing.
 """
 
-TRIPS: Final = 8
+ROUND_TRIPS: Final = 8
 """The same limit in round trips, for distant peers."""
 
 _INFO: Final = struct.Struct("=2xBB48xII8xI")
@@ -45,30 +45,32 @@ round trip (us)."""
 
 
 def watch(connected: socket.socket, probe_s: float = PROBE_S) -> bool:
-    """Have the kernel ask for signs of life. False: the other end is on this machine, where nothing falls silent."""
+    """Turns on TCP keepalive. Returns False, and does nothing, if the other end is on this machine."""
     if connected.family not in {socket.AF_INET, socket.AF_INET6} or is_loopback(connected.getpeername()[0]):
         return False
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    pace = max(1, round(probe_s))
+    interval_s = max(1, round(probe_s))
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # as macOS calls it
-    for name, value in ((idle, pace), ("TCP_KEEPINTVL", pace), ("TCP_KEEPCNT", PROBES_MAX)):
-        if hasattr(socket, name):  # else the system's own pace has to do
+    for name, value in ((idle, interval_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", PROBES_MAX)):
+        if hasattr(socket, name):  # else the system's default applies
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     return True
 
 
 def is_silent(connected: socket.socket) -> bool:
-    """Whether the other machine has given no sign of life for too long, though it was asked for one."""
+    """Whether the other machine has left retransmissions or probes unanswered for too long."""
     if not IS_LINUX:
         return False
-    retransmits, probes, _, acknowledged_ms, round_trip_us = _known(connected)
-    return bool(retransmits + probes >= TRIES and acknowledged_ms >= max(SILENT_MS, TRIPS * round_trip_us // 1000))
+    retransmits, probes, _, acknowledged_ms, round_trip_us = _tcp_info(connected)
+    return bool(
+        retransmits + probes >= TRIES and acknowledged_ms >= max(SILENT_MS, ROUND_TRIPS * round_trip_us // 1000)
+    )
 
 
 def quiet_ms(connected: socket.socket) -> int:
     """How long ago the other end of a TCP connection last sent data; 0 where the system does not tell."""
-    return _known(connected)[2] if IS_LINUX else 0
+    return _tcp_info(connected)[2] if IS_LINUX else 0
 
 
-def _known(connected: socket.socket) -> tuple[int, ...]:
+def _tcp_info(connected: socket.socket) -> tuple[int, ...]:
     return _INFO.unpack(connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size))

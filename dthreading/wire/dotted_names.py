@@ -9,7 +9,7 @@ import sys
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.module_names import find_module, module_name
+from dthreading.wire.module_names import MAINS, find_module, module_name
 from dthreading.wire.project_root import is_installed
 
 if TYPE_CHECKING:
@@ -20,15 +20,13 @@ __all__ = ["attributes", "dotted_name", "is_own"]
 DOTS_MAX: Final = 2
 """`Pipeline.Queue.STOP`, `app.store.locks`."""
 
-_MAINS: Final = ("__main__", "__mp_main__")
-
 
 def dotted_name(value: object, *, installed: bool = True) -> tuple[dict[str, Any], str] | None:
     """The globals of the module that makes `value`, rather than imports it, and its name there.
 
     Args:
-        value: what is looked for.
-        installed: whether it is looked for in installed modules, too.
+        value: the object.
+        installed: whether to search installed modules, too.
 
     """
     modules = [names for module in list(sys.modules.values()) if isinstance(names := attributes(module), dict)]
@@ -36,10 +34,10 @@ def dotted_name(value: object, *, installed: bool = True) -> tuple[dict[str, Any
     found: list[tuple[dict[str, Any], str]] = []
     for dots in range(DOTS_MAX + 1):
         found += [(names, name) for names in modules if (name := _name_in(names, value, dots)) and _is_known(names)]
-        if any(names.get("__name__") not in _MAINS for names, _ in found):
+        if any(names.get("__name__") not in MAINS for names, _ in found):
             break  # others may run another script, so a longer name in a module is the better one
     if len(found) > 1:
-        found.sort(key=lambda each: (not _is_made_in(*each), each[0].get("__name__") in _MAINS))
+        found.sort(key=lambda each: (not _is_made_in(*each), each[0].get("__name__") in MAINS))
     return found[0] if found else None
 
 
@@ -48,7 +46,7 @@ def attributes(owner: object) -> Mapping[str, Any]:
     try:
         base: Any = type if issubclass(type(owner), type) else object
         found: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
-    except Exception:  # noqa: BLE001 - it has none, or makes them up
+    except Exception:  # noqa: BLE001 - it has none, or computes them
         return {}
     return found if type(found) in {dict, type(type.__dict__)} else {}
 
@@ -97,6 +95,6 @@ def _is_made_in(names: dict[str, Any], dotted: str) -> bool:
             if instruction.opname == "STORE_NAME" and instruction.argval == name and not is_taken:
                 return True
             before = instruction.opname
-    except Exception:  # noqa: BLE001 - no text, or a loader of another kind
+    except Exception:  # noqa: BLE001 - no source, or another kind of loader
         return False
     return False

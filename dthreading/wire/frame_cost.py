@@ -13,7 +13,7 @@ from typing import Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
 
-__all__ = ["LONG_ARRAYS_MAX", "SHORT_BYTES", "is_suspect", "survey"]
+__all__ = ["SHORT_BYTES", "check_cost"]
 
 SHORT_BYTES: Final = 512
 """A frame up to this size is unpacked without a scan, with arrays limited to this length: at worst that takes half a
@@ -47,18 +47,16 @@ _CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
 """Headers of arrays and maps: the width of the length field, and the elements per entry."""
 
 
-def is_suspect(body: bytes) -> bool:
-    """Whether a frame above SHORT_BYTES needs a scan. Counting two byte values is much cheaper than the scan."""
-    return len(body) > LARGE_BYTES or body.count(b"\xdc") + body.count(b"\xdd") > LONG_ARRAYS_MAX
-
-
-def survey(body: bytes, most: int = ELEMENTS_PER_FRAME_MAX) -> None:
-    """Scans the frame without unpacking it. It may have at most `most` elements.
+def check_cost(body: bytes, most: int = ELEMENTS_PER_FRAME_MAX) -> None:
+    """Scans a frame above SHORT_BYTES, if it could be costly to unpack. It may have at most `most` elements.
 
     Raises:
         ProtocolError: its containers claim more elements than it has bytes, or hold too many altogether.
 
     """
+    # Counting two byte values is much cheaper than the scan.
+    if len(body) <= LARGE_BYTES and body.count(b"\xdc") + body.count(b"\xdd") <= LONG_ARRAYS_MAX:
+        return
     at, end = 0, len(body)
     pending, seen = 1, 0
     while pending:

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where one frame ends and the next begins: four bytes of length, big-endian, before each body. Knows nothing of what
-is inside.
+"""Splits a byte stream into frames: four bytes of length, big-endian, before each body.
 
 A length is refused as soon as its four bytes are there, before the body is read or memory for it is taken.
 """
@@ -26,13 +25,13 @@ def frame(body: bytes) -> bytes:
 
 
 class FrameDecoder:
-    """Bytes in as they come, whole frame bodies out."""
+    """Takes bytes as they arrive, and returns complete frame bodies."""
 
     def __init__(self, body_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.body_bytes_max = body_bytes_max
         self._buffer = bytearray()
         self.broken: str | None = None
-        """Why this stream can't go on, once a bad length was seen; check it after handling what `feed` returned."""
+        """Why the stream is unusable, once a bad length was seen; check it after handling what `feed` returned."""
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
         """Takes what a socket gave; returns the bodies that are complete now.
@@ -47,7 +46,7 @@ class FrameDecoder:
         if not rest and len(data) > 4:
             (size,) = _LENGTH.unpack_from(data)
             if size == len(data) - 4 and size <= self.body_bytes_max:
-                return [bytes(data[4:])]  # one whole frame, as nearly always where there is little to do
+                return [bytes(data[4:])]  # exactly one frame: the usual case under light load
         begun = bool(rest)
         if begun:
             rest += data
@@ -60,7 +59,7 @@ class FrameDecoder:
             if not 0 < size <= most:
                 self.broken = f"a frame of {size} bytes; at most {most} are allowed here"
                 if bodies:
-                    # What came whole before the bad length was in order; the next call reports the rest.
+                    # The frames before the bad length are valid; the next call raises.
                     break
                 raise ProtocolError(self.broken)
             after = start + size
@@ -73,8 +72,3 @@ class FrameDecoder:
         elif start - 4 < end:
             rest += data[start - 4 :]
         return bodies
-
-    @property
-    def partial(self) -> int:
-        """Bytes of a frame that has begun and not ended."""
-        return len(self._buffer)

@@ -29,7 +29,7 @@ FIELDS: Final = ("group", "id", "role", "namespace", "until", "certificate")
 
 
 class Grant(NamedTuple):
-    """What the text of a grant says."""
+    """The fields of a grant."""
 
     group: str
     """The group from whose secret it derives."""
@@ -43,25 +43,25 @@ class Grant(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Grant:
-        """Read the text.
+        """Parses the text of a grant.
 
         Raises:
             ProtocolError: it is no grant, or has a field that this version does not know and so could not enforce.
 
         """
-        said: dict[str, list[str]] = {name: [] for name in FIELDS}
+        fields: dict[str, list[str]] = {name: [] for name in FIELDS}
         for word in text.split():
             name, equals, value = word.partition("=")
-            if not equals or name not in said or (said[name] and name != "namespace"):
+            if not equals or name not in fields or (fields[name] and name != "namespace"):
                 raise ProtocolError(f"a grant does not say {word[:80]!r}")
-            said[name].append(unquote(value))
+            fields[name].append(unquote(value))
         group, id, role, until, certificate = (
-            "".join(said[name]) for name in ("group", "id", "role", "until", "certificate")
+            "".join(fields[name]) for name in ("group", "id", "role", "until", "certificate")
         )
         if not group or not id or role not in {CLIENT, OPERATOR}:
             raise ProtocolError("a grant names its group, its id, and a role (client or operator)")
         moment_of(until)
-        return cls(group, id, role, tuple(said["namespace"]), until, certificate)
+        return cls(group, id, role, tuple(fields["namespace"]), until, certificate)
 
     def __str__(self) -> str:
         pairs = [("group", self.group), ("id", self.id), ("role", self.role)]
@@ -91,7 +91,7 @@ def key_of(text: str, secret: bytes) -> bytes:
 
 
 def moment_of(until: str) -> float:
-    """That date, in seconds since 1970.
+    """That date in Unix time; infinity for "".
 
     Raises:
         ProtocolError: it is no date.

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The secret file, which clients and replicas share: what may stand in it, who may read it, and how it is made.
+"""The secret file that clients and replicas share: its format, its permissions, and how it is made.
 
 One line is the group's secret in hexadecimal. A second may stand below it while the secret is rotated: a connector uses
 the first, and a replica accepts all. Clients may have a grant instead (see `grants`). In a replica's file, a line
 "revoked ID" revokes the grant with that id. Blank lines and lines that begin with "#" are ignored.
 """
 
-# ruff: noqa: UP020, UP029 - tests that replace the builtin `open` mean files of their own
+# ruff: noqa: UP020, UP029 - `io.open` is not affected when a user's test patches the builtin `open`
 
 import contextlib
 import hashlib
@@ -37,7 +37,7 @@ SECRETS_MAX: Final = 4
 
 
 class Key(NamedTuple):
-    """What one line of the file lets its owner prove."""
+    """The credential in one line of the file."""
 
     secret: bytes
     group: str
@@ -47,7 +47,7 @@ class Key(NamedTuple):
 
     @classmethod
     def of(cls, secret: bytes) -> Self:
-        """The key that the group's secret itself is."""
+        """The key for the group's secret itself."""
         return cls(secret, hashlib.sha256(b"dthreading group" + secret).hexdigest()[:16])
 
 
@@ -60,12 +60,12 @@ class Keys(NamedTuple):
 
     @classmethod
     def of(cls, *secrets: bytes) -> Self:
-        """The keys that these secrets are."""
+        """The keys for these secrets."""
         return cls(tuple(map(Key.of, secrets)))
 
     @property
     def first(self) -> Key:
-        """The one to dial with."""
+        """The key that a connector uses."""
         return self.all[0]
 
     @property
@@ -105,7 +105,7 @@ def load_keys(path: str | os.PathLike[str]) -> Keys:
 
 
 def read_keys(text: bytes, path: str) -> Keys:
-    """What a file with this text holds.
+    """Parses the contents of a secret file.
 
     Raises:
         NotAuthenticated: no secret of ours.
@@ -149,7 +149,7 @@ def _key(line: str, where: str) -> Key:
     if not granted:
         return Key.of(secret)
     with loading():
-        from dthreading.wire.grants import Grant  # noqa: PLC0415 - brings dates, which few need
+        from dthreading.wire.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
 
     try:
         return Key(secret, Grant.parse(text).group, text)
@@ -177,7 +177,7 @@ def make_keys(path: "Path") -> Keys:
             os.fsync(file.fileno())
             give(file.fileno(), path.parent)
         with contextlib.suppress(FileExistsError):
-            # A link, unlike a rename, fails when somebody else was first.
+            # Unlike a rename, a link fails if another process was first.
             path.hardlink_to(aside)
     finally:
         aside.unlink()

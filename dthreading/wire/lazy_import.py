@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["loading"]
 
-PATIENCE_S: Final = 1.0
+TIMEOUT_S: Final = 1.0
 """Another fork hook may wait for a thread that needs to import. After this long that thread imports
 without the lock.
 """
@@ -23,30 +23,30 @@ class _ImportLock:
     """Held by a thread that imports, or by one that forks."""
 
     def __init__(self) -> None:
-        self.free()
+        self.reset()
 
-    def free(self) -> None:
+    def reset(self) -> None:
         """Makes a new lock: in a forked child no other thread holds it."""
         self.lock = threading.RLock()
         self.process = os.getpid()
 
-    def take(self) -> None:
+    def before_fork(self) -> None:
         self.lock.acquire()
 
-    def give(self) -> None:
+    def after_fork(self) -> None:
         self.lock.release()
 
 
-_turn: Final = _ImportLock()
+_import_lock: Final = _ImportLock()
 
 
 @contextlib.contextmanager
 def loading() -> Iterator[None]:
     """Keeps forks out while the body imports."""
-    if _turn.process != os.getpid():  # for a hook of the child that comes before ours
-        _turn.free()
-    lock = _turn.lock
-    is_held = lock.acquire(timeout=PATIENCE_S)
+    if _import_lock.process != os.getpid():  # for a hook of the child that comes before ours
+        _import_lock.reset()
+    lock = _import_lock.lock
+    is_held = lock.acquire(timeout=TIMEOUT_S)
     try:
         yield
     finally:
@@ -55,4 +55,6 @@ def loading() -> Iterator[None]:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_turn.take, after_in_parent=_turn.give, after_in_child=_turn.free)
+    os.register_at_fork(
+        before=_import_lock.before_fork, after_in_parent=_import_lock.after_fork, after_in_child=_import_lock.reset
+    )

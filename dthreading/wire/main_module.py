@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which program a process runs, and whether the same file is loaded in another one: each calls its own `__main__`."""
+"""Finds another process's `__main__` among the modules loaded here, where it may have another name."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from dthreading.wire.module_names import module_name, readable
 
-__all__ = ["MainModule", "find_started", "is_started"]
+__all__ = ["MainModule", "find_loaded", "is_own_program"]
 
 
 class MainModule(NamedTuple):
-    """What a process calls `__main__`, as others know it."""
+    """A process's `__main__`, as other processes can identify it."""
 
     name: str
     file: str
@@ -26,30 +26,30 @@ class MainModule(NamedTuple):
         return cls(module_name(vars(main)) or "__main__", readable(_file_of(main))) if main else cls("__main__", "")
 
 
-def find_started(started: MainModule) -> str | None:
+def find_loaded(main_module: MainModule) -> str | None:
     """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
     # A file that does not exist here is another machine's. Our copy may be elsewhere, so match by name.
-    is_away = bool(started.file) and not os.path.exists(started.file)
-    path = os.path.splitext(started.file)[0].replace("\\", "/")  # it may be a path of Windows
-    for key in ("__main__", started.name, *sys.modules.copy()):
+    is_remote = bool(main_module.file) and not os.path.exists(main_module.file)
+    path = os.path.splitext(main_module.file)[0].replace("\\", "/")  # it may be a path of Windows
+    for key in ("__main__", main_module.name, *sys.modules.copy()):
         module = sys.modules.get(key)
         if module is None:
             continue
-        if is_away:
+        if is_remote:
             name = module_name(vars(module)) if key == "__main__" else key
-            if name and (name == started.name or path.endswith(f"/{name.replace('.', '/')}")):
+            if name and (name == main_module.name or path.endswith(f"/{name.replace('.', '/')}")):
                 return key
-        elif (started.file or key == "__main__") and _is_same(_file_of(module), started.file):
+        elif (main_module.file or key == "__main__") and _is_same(_file_of(module), main_module.file):
             return key
     return None
 
 
-def is_started(name: str) -> bool:
+def is_own_program(name: str) -> bool:
     """Whether importing the module `name` would run this process's own program a second time."""
     main = sys.modules.get("__main__")
     if name in sys.modules or main is None or module_name(vars(main)) != name:
         return False
-    from importlib.util import find_spec  # noqa: PLC0415 - few ask
+    from importlib.util import find_spec  # noqa: PLC0415 - rarely needed
 
     try:
         spec = find_spec(name)

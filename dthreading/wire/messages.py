@@ -1,14 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The words that clients and replicas say to each other: one class a message, and their encoding. Nothing else lives
-here.
+"""The messages between clients and replicas, one class each.
 
-Messages are named tuples, not dataclasses: a frame is the msgpack array `[tag, *fields]`, so encoding is one `packb`
-of the
-tuple itself and decoding one call of the class, which costs a third of filling a frozen dataclass (SPEED matters on
-this path
-alone). Every message that changes replicated state names its session itself, so the frame body *is* the command in
-the log:
-a replica checks it on arrival and then passes the bytes on as they are.
+They are named tuples, not dataclasses: a frame is the msgpack array `[tag, *fields]`, so encoding is one `packb` and
+decoding one call of the class, at a third of the cost of a frozen dataclass. Every message that changes replicated
+state names its session, so the frame body *is* the command in the log: a replica checks it on arrival and passes the
+bytes on unchanged.
 
 A connection goes through `Hello` -> `BoundChallenge` -> `Proof` -> `Welcome`, and then carries one session's traffic:
 
@@ -21,7 +17,7 @@ A connection goes through `Hello` -> `BoundChallenge` -> `Proof` -> `Welcome`, a
                                       <-     Alive (only once a quorum round that began after it confirmed the leader)
 """
 
-# Without `from __future__ import annotations`, which makes each field's type a text: that is compiled at import, and
+# No `from __future__ import annotations`: it makes each field's type a string, which is compiled at import, and
 # again when the first message of its class comes.
 
 from enum import IntEnum
@@ -47,8 +43,9 @@ class Status(IntEnum):
     ERROR = 1
     """`value` is (code, message, details): see `dthreading.errors.from_wire`."""
     PARKED = 2
-    """The call waits in the replicated state; its answer comes in a later `Reply`. Or, with a `value`
-    that is (answer,): it has its place in the leader's order, and that later `Reply` is foreseen to say so."""
+    """The call waits in the replicated state; its answer comes in a later `Reply`. Or, with the `value` (answer,): the
+    leader has ordered the call, and predicts that the later `Reply` will have this answer.
+    """
 
 
 # --- the handshake ------------------------------------------------------------------------------------------------
@@ -64,7 +61,7 @@ class Hello(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The same of a connector that has a grant, which is its text without the key."""
+    """`Hello` of a connector that has a grant. `grant` is its text, without the key."""
 
     magic: str
     version: int
@@ -74,8 +71,8 @@ class Claim(NamedTuple):
 
 
 class Challenge(NamedTuple):
-    """Acceptor's answer. `proof` shows that it knows the secret (empty where none is needed), `nonce` asks for the
-    same.
+    """The acceptor's answer. `proof` shows that it knows the secret (empty where none is needed); `nonce` is for the
+    connector's proof.
     """
 
     version: int
@@ -84,8 +81,8 @@ class Challenge(NamedTuple):
 
 
 class BoundChallenge(NamedTuple):
-    """The same to a connector that knows bindings. `binding` is how the acceptor sees the connection; each of `proofs`
-    is for one of the secrets that it accepts.
+    """`Challenge` for a connector that knows bindings. `binding` is how the acceptor sees the connection; `proofs` has
+    one proof for each secret that it accepts.
     """
 
     nonce: bytes
@@ -184,10 +181,10 @@ class Call(NamedTuple):
 
 
 class Withdraw(NamedTuple):
-    """The caller stopped waiting. Consumes the number, seen or not. `undo`: the caller has gone, give back what was
-    granted.
+    """The caller stopped waiting. Consumes the call's number, whether or not the call has arrived.
 
-    Without `undo` the verdict (granted after all, or withdrawn) comes as the call's `Reply`.
+    With `undo` whatever was granted is given back. Without it, the verdict (granted after all, or withdrawn) comes as
+    the call's `Reply`.
     """
 
     session: int
@@ -197,16 +194,16 @@ class Withdraw(NamedTuple):
 
 
 WITHDRAWN: Final = ("runtime", "withdrawn by its caller: it has not happened, or was undone", ())
-"""The answer that stands on a call slot whose call was withdrawn and not answered by its object. Nobody waits for it
-but the client's own bookkeeping, and a caller that asked for the verdict of a call that no replica had seen.
+"""The answer stored in a call slot whose call was withdrawn before its object answered. It is read only by the client's
+bookkeeping, and by a caller that asked for the verdict of a call that no replica had seen.
 """
 
 
 class Acknowledge(NamedTuple):
-    """These answers, pairs of (call slot, number), have reached the client; items they carried are its own now.
+    """These answers, pairs of (call slot, number), have reached the client, which now owns the items in them.
 
-    Reusing a call slot acknowledges its former answer by itself, so this is for clients that end, or go quiet, after a
-    get(). A replica puts it into the log in words of its own, and only where no such call came.
+    Reusing a call slot acknowledges its previous answer implicitly, so this is for clients that exit or go idle after a
+    get(). A replica logs it as a command of its own, and only if no such call has come.
     """
 
     session: int
@@ -217,7 +214,7 @@ class Acknowledge(NamedTuple):
 
 
 class Keepalive(NamedTuple):
-    """`beat` grows by one each; the `Alive` that answers it extends the lease, counted from when this was *sent*."""
+    """`beat` counts up. The `Alive` that answers it extends the lease, counted from when this was *sent*."""
 
     session: int
     beat: int
@@ -230,29 +227,27 @@ class CloseAtEnd(NamedTuple):
 
 
 class Stands(NamedTuple):
-    """Answers `Where(number)`: for each thread the lines that are being run there, innermost first, as "file:line";
-    none where the thread has ended.
-    """
+    """Answers `Where(number)`: each thread's stack as "file:line", innermost first; empty if the thread has exited."""
 
     number: int
     places: tuple[tuple[str, ...], ...]
 
 
 class Wait(NamedTuple):
-    """A thread or task cannot go on before this call, which has no timeout, is answered."""
+    """A thread or task is blocked in this call, which has no timeout."""
 
     thread: int
     call_slot: int
     number: int
     may_signal: bool
-    """It waits outside of `with`: if for what it has itself, then perhaps for another thread to give that back."""
+    """It waits outside of `with`: if it holds the object itself, another thread may be meant to release it."""
     raises: bool
     """The call may be ended with `Deadlock`."""
     places: tuple[str, ...]
 
 
 class Waits(NamedTuple):
-    """Answers `Probe`, of those alone that wait. `takers`: (object, thread, how many it has taken there)."""
+    """Answers `Probe`, listing only threads that wait. `takers`: (object, thread, how many permits it has taken)."""
 
     session: int
     waits: tuple[Wait, ...]
@@ -260,7 +255,7 @@ class Waits(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A person asks (role ADMIN): "status", "locks", ... Answered from one replica's own state, without a quorum."""
+    """An operator's query (role ADMIN): "status", "locks", ... Answered from one replica's state, without a quorum."""
 
     number: int
     question: str
@@ -285,13 +280,13 @@ class Resumed(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """Apply knows no such live session: it was closed or it expired. Final."""
+    """The session does not exist: it was closed or it expired. Final."""
 
     session: int
 
 
 class Reply(NamedTuple):
-    """The answer to a call, or the word that it is parked."""
+    """The answer to a call, or the notice that it is parked."""
 
     call_slot: int
     number: int
@@ -307,8 +302,8 @@ class Alive(NamedTuple):
 
 
 class Where(NamedTuple):
-    """An operator asks where these threads of the program stand, by the numbers that it has given them. Not said to
-    clients of version 0.1.0, which do not know the word.
+    """An operator asks for the stacks of these threads, by the client's own numbers for them. Not sent to clients of
+    version 0.1.0, which do not know this message.
     """
 
     number: int
@@ -316,8 +311,8 @@ class Where(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """Others wait for these threads, and for who has taken something of these objects (number, namespace, name): what
-    do they wait for? Said, as `Deadlocked` is, only to clients whose nonces are marked: others do not know the word.
+    """Asks what these threads wait for, and those that have taken from these objects (number, namespace, name), since
+    others wait for them. Like `Deadlocked`, sent only to clients with marked nonces: older ones do not know it.
     """
 
     threads: tuple[int, ...]
@@ -334,7 +329,7 @@ class Deadlocked(NamedTuple):
 
 
 class Recall(NamedTuple):
-    """The lock that this session keeps under that token is wanted back. Said only to who has asked to keep one."""
+    """Asks the session to give back the lock that it keeps under this token. Sent only to clients that keep one."""
 
     token: int
 
@@ -346,13 +341,13 @@ class Leader(NamedTuple):
 
 
 class MoveOn(NamedTuple):
-    """The sender cannot serve (it hears no leader, or it was removed, or it is stopping): try the others."""
+    """The sender cannot serve (it has no leader, was removed, or is stopping): try another replica."""
 
     reason: str
 
 
 class Servers(NamedTuple):
-    """The members of the group are others now, and listen at these addresses: where to go when this connection ends."""
+    """The membership has changed: these are the addresses to try when this connection ends."""
 
     addresses: tuple[str, ...]
 

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The name under which every process knows a module, on which names of primitives and of sentinels rest; and the
-project names of test runs.
-"""
+"""Names of modules that are the same in every process, for primitives and sentinels; and namespaces of test runs."""
 
 from __future__ import annotations
 
@@ -12,8 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from types import ModuleType
 
-__all__ = ["find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
+__all__ = ["MAINS", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
 
+MAINS: Final = ("__main__", "__mp_main__")
+"""The names of the module or script that was started; the second in a child that multiprocessing has spawned."""
 
 _TEST_RUN: Final = " (test run "
 
@@ -40,24 +40,21 @@ def readable(text: str) -> str:
 
 
 def module_name(namespace: dict[str, Any]) -> str | None:
-    """The name by which every process knows the module with these globals, or None where there is none.
-
-    `__main__`, and `__mp_main__` (the same text in a child made by spawn), is the module or script that was started.
-    """
+    """The name by which every process knows the module with these globals, or None where there is none."""
     name = namespace.get("__name__")
     if not isinstance(name, str):
         return None
-    if name not in {"__main__", "__mp_main__"}:
+    if name not in MAINS:
         return name
     spec_name = getattr(namespace.get("__spec__"), "name", None)
-    if isinstance(spec_name, str) and spec_name not in {"__main__", "__mp_main__"}:
+    if isinstance(spec_name, str) and spec_name not in MAINS:
         return spec_name
     return _script_stem(namespace.get("__file__")) or "__main__"
 
 
 def find_module(name: str) -> ModuleType | None:
     """The loaded module that `module_name` calls `name`."""
-    for candidate in (sys.modules.get("__main__"), sys.modules.get("__mp_main__"), sys.modules.get(name)):
+    for candidate in map(sys.modules.get, (*MAINS, name)):
         if candidate is not None and module_name(vars(candidate)) == name:
             return candidate
     return None

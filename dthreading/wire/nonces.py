@@ -60,5 +60,5 @@ def program_in(nonce: bytes) -> SessionOwner | None:
 
 
 def presence_of(nonce: bytes) -> str:
-    """The name of the file by which the session's program shows the embedded group that it runs."""
+    """The name of the lock file that shows the embedded group that the session's program is running."""
     return nonce[_SECRET.stop :][:100].hex()

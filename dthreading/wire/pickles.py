@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue items that only pickle can carry, and what a pickle alone gets wrong between programs:
+"""Pickles queue items, and corrects what plain pickle gets wrong between programs:
 
 - `__main__` is another program in each process. So a pickle that names it is followed by the identity of the sender's
   program. (Pickle stops at its own end, so released clients ignore that.)
@@ -26,25 +26,24 @@ import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.lazy_import import loading
-from dthreading.wire.main_module import MainModule, find_started, is_started
-from dthreading.wire.module_names import find_module, module_name
+from dthreading.wire.main_module import MainModule, find_loaded, is_own_program
+from dthreading.wire.module_names import MAINS, find_module, module_name
 from dthreading.wire.project_root import is_installed
-from dthreading.wire.raised import may_refuse, reduced
+from dthreading.wire.raised import reduced, runs_code_on_load
 
 __all__ = ["dump", "global_named", "load"]
 
 PICKLE_PROTOCOL: Final = 5
 """Understood by every version that we run on, so clients on different versions share a queue."""
 
-_STARTED: Final = b"f"
-"""The last byte of an item that says which program its `__main__` is. That of a pickle is always a full stop."""
+_TRAILER_MARK: Final = b"f"
+"""The last byte of an item whose trailer identifies its `__main__`. A plain pickle always ends in a full stop."""
 
-_MAINS: Final = ("__main__", "__mp_main__")
 _IN_MAINS: Final = b"_main__"
 
 
 def dump(item: object) -> bytes:
-    """The bytes that `load` makes an equal item of.
+    """The item as bytes, from which `load` makes an equal one.
 
     Raises:
         TypeError: it cannot be sent, or would not be the same on the other side.
@@ -57,7 +56,7 @@ def dump(item: object) -> bytes:
         except Exception:
             if not pickler.has_context:
                 raise
-            # The `__context__` of an exception is sent only if it can be: nobody chose to send it.
+            # An exception's `__context__` is dropped if it cannot be pickled: the user did not choose to send it.
             return _Pickler(with_context=False).dumped(item)
     except Exception as error:
         if type(error) is TypeError and error.args[:1] == (_BARE_OBJECT,):
@@ -66,15 +65,15 @@ def dump(item: object) -> bytes:
 
 
 def load(body: bytes) -> Any:
-    """The item that `dump` made these bytes of."""
-    started = None
-    if body[-1:] == _STARTED:
+    """The inverse of `dump`."""
+    sender = None
+    if body[-1:] == _TRAILER_MARK:
         size = int.from_bytes(body[-5:-1], "big")
         try:
-            started = MainModule(*msgpack.unpackb(body[-5 - size : -5]))
+            sender = MainModule(*msgpack.unpackb(body[-5 - size : -5]))
         except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
             raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
-    return _Unpickler(body, started).load()
+    return _Unpickler(body, sender).load()
 
 
 class _Pickler(pickle.Pickler):
@@ -85,16 +84,16 @@ class _Pickler(pickle.Pickler):
         super().__init__(self._buffer, PICKLE_PROTOCOL)
         self._with_context = with_context
         self._has_sentinel = False
-        self._needs_trial = False
+        self._needs_trial_load = False
         self.has_context = False
 
     def dumped(self, item: object) -> bytes:
         self.dump(item)
         body = self._buffer.getvalue()
         if self._has_sentinel or _IN_MAINS in body:
-            told = msgpack.packb(MainModule.here())
-            body += told + len(told).to_bytes(4, "big") + _STARTED
-        if self._needs_trial:
+            trailer = msgpack.packb(MainModule.here())
+            body += trailer + len(trailer).to_bytes(4, "big") + _TRAILER_MARK
+        if self._needs_trial_load:
             load(body)
         return body
 
@@ -102,11 +101,11 @@ class _Pickler(pickle.Pickler):
         if type(item) is object:
             self._has_sentinel = True
             return global_named, _name_of_global(item)
-        if isinstance(item, Enum) and _is_itself_alone(item):
+        if isinstance(item, Enum) and _compares_by_identity(item):
             return getattr, (type(item), item.name)
         if isinstance(item, BaseException) and type(item) not in dispatch_table:
             self.has_context |= item.__context__ is not None
-            self._needs_trial |= may_refuse(type(item))
+            self._needs_trial_load |= runs_code_on_load(type(item))
             return reduced(item, with_context=self._with_context)
         return NotImplemented
 
@@ -115,30 +114,30 @@ class _Unpickler(pickle.Unpickler):
     """Loads what any client has put.
 
     Args:
-        body: the pickle, and whatever stands behind it.
-        started: the sender's program. None: it names none, or its version did not say.
+        body: the pickle, and any trailer.
+        sender: the sender's program. None: the item has no trailer.
 
     """
 
-    def __init__(self, body: bytes, started: MainModule | None) -> None:
+    def __init__(self, body: bytes, sender: MainModule | None) -> None:
         super().__init__(io.BytesIO(body))
-        self._started = started
+        self._sender = sender
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == (global_named.__module__, global_named.__name__):
             return self._sentinel
-        if module in _MAINS and self._started is not None:
-            return self._of_program(self._started, name)
-        return super().find_class("__main__" if is_started(module) else module, name)
+        if module in MAINS and self._sender is not None:
+            return self._of_program(self._sender, name)
+        return super().find_class("__main__" if is_own_program(module) else module, name)
 
-    def _of_program(self, started: MainModule, name: str) -> Any:
-        place = find_started(started)
+    def _of_program(self, sender: MainModule, name: str) -> Any:
+        place = find_loaded(sender)
         try:
             if place is not None:
                 return super().find_class(place, name)
         except AttributeError:
             pass  # on another machine, or in another container, the same path may be another program
-        where = started.file or "a program that was typed in"
+        where = sender.file or "a program that was typed in"
         raise TypeError(
             f"{name} is defined in {where}, the program that its sender runs, and this process has not imported that."
             " Define it in a module that both import"
@@ -147,31 +146,27 @@ class _Unpickler(pickle.Unpickler):
     def _sentinel(self, defined_in: str, name: str) -> object:
         """The value of that global in this process."""
         module: object = find_module(defined_in)
-        if module is None and self._started is not None and self._started.name == defined_in:
-            place = find_started(self._started)
+        if module is None and self._sender is not None and self._sender.name == defined_in:
+            place = find_loaded(self._sender)
             module = sys.modules.get(place) if place else None
-        elif module is None and (self._started is not None or _is_library(defined_in)):
+        elif module is None and (self._sender is not None or _is_library(defined_in)):
             module = import_module(defined_in)
         if module is None:
             raise TypeError(
                 f"the item is the object() that its sender knows as {defined_in}.{name}, and this process has not"
                 f" imported {defined_in}. Define it in a module that both import"
             )
-        return _checked(module, defined_in, name)
-
-
-def _checked(module: object, defined_in: str, name: str) -> object:
-    found: object = attrgetter(name)(module)
-    if type(found) is not object:
-        raise TypeError(
-            f"the item is the object() that its sender knows as {defined_in}.{name}, which here is {found!r}"
-        )
-    return found
+        found: object = attrgetter(name)(module)
+        if type(found) is not object:
+            raise TypeError(
+                f"the item is the object() that its sender knows as {defined_in}.{name}, which here is {found!r}"
+            )
+        return found
 
 
 def _is_library(defined_in: str) -> bool:
     """Whether it is an installed module, and so safe to import. Any other may be the sender's own program."""
-    from importlib.util import find_spec  # noqa: PLC0415 - few ask
+    from importlib.util import find_spec  # noqa: PLC0415 - rarely needed
 
     try:
         spec = find_spec(defined_in)
@@ -203,7 +198,7 @@ global_named.__module__, global_named.__name__, global_named.__qualname__ = (
 )  # fmt: skip
 
 
-def _is_itself_alone(member: Enum) -> bool:
+def _compares_by_identity(member: Enum) -> bool:
     """Whether the member's value compares by identity, so that a copy of it would not find the member."""
     kind: Any = type(member.value)
     return type(member).__reduce_ex__ is Enum.__reduce_ex__ and kind.__eq__ is object.__eq__

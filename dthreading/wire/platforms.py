@@ -32,8 +32,8 @@ IS_LINUX = IS_POSIX and sys.platform == "linux"
 """Replicas, and so the embedded group, run only on Linux."""
 
 SLEEPLESS_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""The clock that goes on while the machine sleeps. On macOS that is CLOCK_MONOTONIC, which `time.monotonic` does not
-use. Windows has neither, and its `time.monotonic` goes on.
+"""The clock that keeps running during system suspend. On macOS that is CLOCK_MONOTONIC, which `time.monotonic` does not
+use. Windows has neither, and its `time.monotonic` keeps running.
 """
 
 POLLIN: int = getattr(select, "POLLIN", 1)
@@ -41,8 +41,9 @@ POLLOUT: int = getattr(select, "POLLOUT", 4)
 POLLNVAL: int = getattr(select, "POLLNVAL", 32)
 
 SO_COOKIE = 57 if IS_LINUX and os.uname().machine in {"x86_64", "aarch64"} else 0
-"""The option that tells a number which Linux gives to no other socket. Python has no name for it, and some other
-processors have it under another."""
+"""The socket option that returns a socket's unique id on Linux. Python has no name for it, and its number differs on
+some other processors.
+"""
 
 SO_NOSIGPIPE = 0x1022 if sys.platform == "darwin" else 0
 """The option of a socket that does on macOS what MSG_NOSIGNAL does on Linux. Python has no name for it."""
@@ -51,7 +52,7 @@ BINARY: int = getattr(os, "O_BINARY", 0)
 """Without this flag Windows changes the line ends of what is written."""
 
 LOCK_WAIT_S = -1.0 if IS_POSIX else 0.2
-"""How long a thread may wait for a lock at a stretch; -1: for ever. On Windows Ctrl-C does not end such a wait."""
+"""The longest single wait for a lock; -1: unlimited. On Windows Ctrl-C does not interrupt such a wait."""
 
 
 def duplicate(number: int, lowest: int) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue items -> what a PriorityQueue orders them by.
+"""Translates a queue item into the priority by which replicas order a PriorityQueue.
 
 Servers compare only plain values: numbers, strings, bytes, and tuples of them. Any other ordered type is translated
 into these so that it compares as in Python: numbers with all numbers, and other types only with their own, which a
@@ -25,7 +25,7 @@ __all__ = ["Priority", "priority_of"]
 Priority: TypeAlias = "bool | int | float | str | bytes | tuple[Priority, ...]"
 
 _SCALARS: Final = (int, float, str, bytes)
-_ROWS: Final = (tuple, list, deque)
+_SEQUENCES: Final = (tuple, list, deque)
 
 _COMMONEST: Final = frozenset({tuple, dict, type(None)})
 """The commonest types besides scalars: tuples, and two that have no order."""
@@ -38,6 +38,8 @@ _HUGE: Final = 2 ** (8 * INT_BYTES_MAX - 1)
 
 _TEXT_MAX: Final = 1024 * 1024
 """How much of a string or of bytes is compared: the priority of `(3, image)` has to fit one call."""
+
+_NAN: Final = "NaN has no place in an order, so it cannot be a priority"
 
 
 def priority_of(item: object) -> Priority:
@@ -52,11 +54,11 @@ def priority_of(item: object) -> Priority:
     """
     prefix, whole = _prefix(item, NESTING_MAX)
     if prefix is None or (prefix == () and not whole):
-        raise _refusal(_first(item))
+        raise _unorderable(_first(item))
     return prefix
 
 
-def _refusal(item: object) -> TypeError:
+def _unorderable(item: object) -> TypeError:
     return TypeError(
         f"a PriorityQueue cannot order by a {type(item).__qualname__}: replicas compare numbers, strings, bytes, dates"
         " and tuples of them (a dataclass(order=True) by its compare fields), and run no __lt__ of yours. Say by what"
@@ -67,7 +69,7 @@ def _refusal(item: object) -> TypeError:
 def _first(item: object) -> object:
     """The part that is compared first: in a tuple, its first element."""
     for _ in range(NESTING_MAX):
-        elements = _said(item)
+        elements = _translate(item)
         if not isinstance(elements, list) or not elements:
             break
         item = elements[0]
@@ -78,15 +80,15 @@ def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
     """The leading part of `item` that has an order (None if there is none), and whether that is all of it."""
     if type(item) is int:
         return item, True
-    said = _said(item)
-    if said is None or depth < _depth(said):
+    plain = _translate(item)
+    if plain is None or depth < _depth(plain):
         return None, False
-    if isinstance(said, str | bytes) and len(said) > _TEXT_MAX:
-        return said[:_TEXT_MAX], False
-    if not isinstance(said, list):
-        return said, True
+    if isinstance(plain, str | bytes) and len(plain) > _TEXT_MAX:
+        return plain[:_TEXT_MAX], False
+    if not isinstance(plain, list):
+        return plain, True
     done: list[Priority] = []
-    for element in said:
+    for element in plain:
         prefix, whole = _prefix(element, depth - 1)
         if prefix is not None and (whole or prefix != ()):
             done.append(prefix)
@@ -95,25 +97,25 @@ def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
     return tuple(done), True
 
 
-def _depth(said: Priority | list[Any]) -> int:
+def _depth(plain: Priority | list[Any]) -> int:
     """The levels of nesting that the value itself takes. A marked value takes three."""
-    return 1 if isinstance(said, list) else 3 if isinstance(said, tuple) else 0
+    return 1 if isinstance(plain, list) else 3 if isinstance(plain, tuple) else 0
 
 
-def _said(item: Any) -> Priority | list[Any] | None:
+def _translate(item: Any) -> Priority | list[Any] | None:
     """`item` as a plain value; or a list of the parts by which it is compared, in order; or None if it has no order."""
     if type(item) in _COMMONEST:
         return list(item) if type(item) is tuple else None
     for cls in type(item).__mro__:
         if cls in _SCALARS:
             return _plain_scalar(item)
-        if cls in _ROWS:
+        if cls in _SEQUENCES:
             return list(item)
         known = _KNOWN.get(f"{cls.__module__}.{cls.__qualname__}")
         if known is not None:
             return known(item)
         if isinstance(vars(cls).get("__lt__"), FunctionType):
-            compared = _compared(item, cls)
+            compared = _compared_fields(item, cls)
             if compared is not None:
                 return compared
             break
@@ -122,7 +124,7 @@ def _said(item: Any) -> Priority | list[Any] | None:
     if isinstance(item, Enum):
         members: list[Any] = list(type(item))
         return _marked(f"enum {type(item).__qualname__}", sum(bool(other < item) for other in members))
-    raise _refusal(item)
+    raise _unorderable(item)
 
 
 def _is_ordered(item: Any) -> bool:
@@ -137,11 +139,11 @@ def _is_ordered(item: Any) -> bool:
         return False
 
 
-def _compared(item: Any, cls: Any) -> list[Any] | None:
+def _compared_fields(item: Any, cls: Any) -> list[Any] | None:
     """The fields that the class compares, if `dataclass` or attrs wrote its `__lt__`; else None."""
     parameters = vars(cls).get("__dataclass_params__")
     if parameters is not None and parameters.order:
-        from dataclasses import fields  # noqa: PLC0415 - whoever has a dataclass has paid for this import
+        from dataclasses import fields  # noqa: PLC0415 - already imported where there is a dataclass
 
         return [getattr(item, field.name) for field in fields(cls) if field.compare]
     if "__attrs_attrs__" in vars(cls) and cls.__lt__.__globals__.get("__name__", "").startswith("attr."):
@@ -161,31 +163,22 @@ def _plain_scalar(item: float | str | bytes) -> Priority:
         case int():
             return int(item)
         case float():
-            _check_number(item)
+            if math.isnan(item):
+                raise ValueError(_NAN)
             return float(item)
         case str():
-            if not _encodable(item):
-                raise TypeError("a string with lone surrogates cannot be sent, so it cannot be a priority")
+            try:
+                item.encode()
+            except UnicodeEncodeError:
+                raise TypeError("a string with lone surrogates cannot be sent, so it cannot be a priority") from None
             return str.__str__(item)
         case _:
             return bytes(item)
 
 
-def _check_number(number: float) -> None:
-    if math.isnan(number):
-        raise ValueError("NaN has no place in an order, so it cannot be a priority")
-
-
-def _encodable(text: str) -> bool:
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
 def _decimal(item: Any) -> Priority:
-    _check_number(math.nan if item.is_nan() else 0)
+    if item.is_nan():
+        raise ValueError(_NAN)
     return _number(item)
 
 
@@ -200,7 +193,7 @@ def _number(item: Any) -> Priority:
     return math.inf if item > 0 else -math.inf
 
 
-# --- what is compared with its own kind alone ----------------------------------------------------------------------
+# --- types that compare only with themselves -----------------------------------------------------------------------
 
 
 @cache
@@ -212,8 +205,8 @@ def _mark(kind: str) -> Priority:
     return ((), *["" if code >> bit & 1 else 0 for bit in range(16)])
 
 
-def _marked(kind: str, *said: Priority) -> Priority:
-    return (_mark(kind), *said)
+def _marked(kind: str, *plain: Priority) -> Priority:
+    return (_mark(kind), *plain)
 
 
 def _microseconds(span: Any) -> int:
@@ -242,7 +235,7 @@ def _datetime(item: Any) -> Priority:
 
 def _of_numpy(item: Any) -> Priority | list[Any] | None:
     value = item.item()
-    return _said(float(value) if type(value) is type(item) else value)  # a longdouble is its own item
+    return _translate(float(value) if type(value) is type(item) else value)  # a longdouble is its own item
 
 
 def _time_of_numpy(item: Any) -> Priority:
@@ -252,8 +245,8 @@ def _time_of_numpy(item: Any) -> Priority:
     code = item.dtype.kind
     microseconds = item.astype(f"{code}8[us]")
     rest = int((item - microseconds).astype("m8[as]").astype(int))
-    said = int(microseconds.astype(int)), *([rest] if rest else [])
-    return _marked("timedelta", *said) if code == "m" else _marked("datetime", said[0] + _EPOCH, *said[1:])
+    plain = int(microseconds.astype(int)), *([rest] if rest else [])
+    return _marked("timedelta", *plain) if code == "m" else _marked("datetime", plain[0] + _EPOCH, *plain[1:])
 
 
 _KNOWN: Final[dict[str, Callable[[Any], Priority | list[Any] | None]]] = {

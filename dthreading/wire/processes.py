@@ -3,8 +3,8 @@
 since pids are reused.
 """
 
-# ruff: noqa: PTH108, PTH115, PTH116, PTH208, UP020, UP029 - pathlib costs more than the reading; and tests that
-# replace the builtin `open` mean files of their own
+# ruff: noqa: PTH108, PTH115, PTH116, PTH208, UP020, UP029 - pathlib costs more than the reading; and `io.open` is not
+# affected when a user's test patches the builtin `open`
 
 import contextlib
 import os
@@ -19,7 +19,7 @@ __all__ = [
 ]  # fmt: skip
 
 PRESENT: Final = "present"
-"""The folder in the embedded group's directory in which each program that runs has locked a file."""
+"""The folder in the embedded group's directory in which each running program holds a lock file."""
 
 NEWEST: Final = 200
 """How many of the newest processes are searched for a session's process in a container; takes up to a millisecond."""
@@ -50,7 +50,7 @@ class Process(NamedTuple):
 
 
 def find(pid: int) -> Process | None:
-    """The process with that number, if there is one that still runs."""
+    """The process with that pid, if it is running."""
     return _read(pid, f"/proc/{pid}/stat")
 
 
@@ -96,21 +96,21 @@ def contained(nonce: bytes) -> int:
         return 0
     inside = b"%d" % process_in(nonce, pid_space_in(nonce))
     with contextlib.suppress(OSError):
-        numbers = os.listdir("/proc") if _shows_our_numbers() else []
+        numbers = os.listdir("/proc") if _is_our_proc() else []
         for pid in sorted(map(int, filter(str.isdecimal, numbers)), reverse=True)[:NEWEST]:
-            with contextlib.suppress(OSError):  # it has ended, or is another user's
-                if b"%d" % os.stat(f"/proc/{pid}/ns/pid").st_ino == space and _innermost_number(pid) == inside:
+            with contextlib.suppress(OSError):  # it has exited, or is another user's
+                if b"%d" % os.stat(f"/proc/{pid}/ns/pid").st_ino == space and _innermost_pid(pid) == inside:
                     return pid
     return 0
 
 
 def stack_of(pid: int) -> int:
     """The process's stack address, which changes at `exec`; 0 if we cannot see it."""
-    process = find(pid) if _shows_our_numbers() else None
+    process = find(pid) if _is_our_proc() else None
     return 0 if process is None else process.stack
 
 
-def _shows_our_numbers() -> bool:
+def _is_our_proc() -> bool:
     """Whether /proc shows our own pid namespace, and not another container's."""
     try:
         return os.readlink("/proc/self") == str(os.getpid())
@@ -118,7 +118,7 @@ def _shows_our_numbers() -> bool:
         return False
 
 
-def _innermost_number(pid: int) -> bytes | None:
+def _innermost_pid(pid: int) -> bytes | None:
     with open(f"/proc/{pid}/status", "rb") as file:
         return next((line.split()[-1] for line in file if line.startswith(b"NSpid:")), None)
 

@@ -28,7 +28,7 @@ def project_of(file: str) -> str:
     folder = os.path.dirname(file)
     while not os.path.isdir(folder):  # a module in an archive
         folder = os.path.dirname(folder)
-    return marked(folder, everybodys=_is_everybodys(file)) or above_packages(folder)
+    return marked(folder, everybodys=_is_world_writable(file)) or above_packages(folder)
 
 
 def marked(folder: str, *, everybodys: bool) -> str | None:
@@ -37,13 +37,13 @@ def marked(folder: str, *, everybodys: bool) -> str | None:
     while (above := os.path.dirname(folder)) != folder:
         # A repository in a home folder holds dotfiles, and says nothing of what else lies there.
         marks = PROJECT_FILES if folder == home else PROJECT_FILES + REPOSITORIES
-        if any(os.path.exists(f"{folder}/{mark}") for mark in marks) and (everybodys or not _is_everybodys(folder)):
+        if any(os.path.exists(f"{folder}/{mark}") for mark in marks) and (everybodys or not _is_world_writable(folder)):
             return folder
         folder = above
     return None
 
 
-def _is_everybodys(path: str) -> bool:
+def _is_world_writable(path: str) -> bool:
     """Whether the path is world-writable, like /tmp, where anybody's `setup.py` would make everything one project. If
     the user's own file is too, as on file systems of Windows, that means nothing.
     """

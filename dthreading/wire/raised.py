@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How an exception is pickled, so that it comes out as it went in.
+"""Pickles an exception so that it is unpickled with the same state, cause and context.
 
 Pickle calls the class with `args`, which fails if `__init__` takes something else, and it drops the cause. So an
 exception is copied like any other object: made without `__init__`, and then given its state. The pickle names only the
@@ -14,12 +14,12 @@ import copyreg
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final
 
-__all__ = ["give", "may_refuse", "reduced"]
+__all__ = ["give", "reduced", "runs_code_on_load"]
 
-_WAYS: Final = ("__reduce__", "__reduce_ex__", "__setstate__")
+_PICKLE_HOOKS: Final = ("__reduce__", "__reduce_ex__", "__setstate__")
 """The methods by which a class controls its own pickling."""
 
-_OURS: Final = frozenset(
+_SKIPPED: Final = frozenset(
     {"args", "message", "exceptions", "__dict__", "__weakref__", "__traceback__"}
     | {"__cause__", "__context__", "__suppress_context__"}
     | {"obj"}  # of an AttributeError: anything, sockets and locks too; CPython leaves it out of pickles as well
@@ -27,9 +27,9 @@ _OURS: Final = frozenset(
 """Fields of the built-in classes that are not copied one by one."""
 
 
-def may_refuse(cls: type[BaseException]) -> bool:
+def runs_code_on_load(cls: type[BaseException]) -> bool:
     """Whether code of the class runs when its pickle is loaded: only a trial can tell whether that works."""
-    return _has_own(cls, *_WAYS, "__setattr__")
+    return _has_own(cls, *_PICKLE_HOOKS, "__setattr__")
 
 
 def reduced(error: BaseException, *, with_context: bool) -> str | tuple[Any, ...]:
@@ -44,7 +44,7 @@ def reduced(error: BaseException, *, with_context: bool) -> str | tuple[Any, ...
     if error.__suppress_context__ or "__cause__" in links:
         links["__suppress_context__"] = error.__suppress_context__
     cls = type(error)
-    if _has_own(cls, *_WAYS):
+    if _has_own(cls, *_PICKLE_HOOKS):
         return _with_links(error, links)
     made_by = _builtin(cls).__new__
     state = {"args": error.args, **_fields(error), **vars(error), **links}
@@ -69,13 +69,13 @@ def give(error: BaseException, state: tuple[Any, dict[str, Any]]) -> None:
 
 def _with_links(error: BaseException, links: dict[str, Any]) -> str | tuple[Any, ...]:
     """The class's own reduction, with cause and context added."""
-    said = error.__reduce_ex__(5)
+    reduction = error.__reduce_ex__(5)
     has_own_state = _has_own(type(error), "__setstate__")
     if "__notes__" in vars(error) and not has_own_state:
         links["__notes__"] = error.__notes__
-    if isinstance(said, str) or not links:
-        return said
-    make, arguments, state, *rest = (*said, None)[: max(3, len(said))]
+    if isinstance(reduction, str) or not links:
+        return reduction
+    make, arguments, state, *rest = (*reduction, None)[: max(3, len(reduction))]
     if any(rest):
         raise TypeError("its __reduce__ says more than a state, which leaves no place for its cause")
     if has_own_state:
@@ -101,7 +101,7 @@ def _fields(error: BaseException) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for cls in type(error).__mro__[:-1]:  # `object` has but the `__class__`
         for name, field in vars(cls).items():
-            if name in _OURS or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
+            if name in _SKIPPED or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
                 continue
             try:
                 value = field.__get__(error)

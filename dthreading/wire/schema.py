@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a message class to the function that checks an unpacked frame and makes the message of it: the only place of the
-rules what a field may hold.
+"""Generates, from a message class, the function that type-checks an unpacked frame and builds the message.
 
 A check that walks a table of types costs ten times as much as unpacking the frame, and every process checks each
 message that passes. So straight-line Python is generated from each class's annotations (as dataclasses and attrs do),
-and compiled when the first message of that class comes, not at import. `source` shows the generated text. The tests
-compare it with a plain, slow form of the same rules.
+and compiled when the first message of that class comes, not at import. The tests compare it with a plain, slow form of
+the same rules.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any, Final, ForwardRef, cast, get_args, get_origin, get_type_
 from dthreading.errors import ProtocolError
 from dthreading.wire import limits
 
-__all__ = ["compiled", "source"]
+__all__ = ["compiled"]
 
 _EXACT: Final = frozenset({int, str, bytes, bool, float})
 _SCALARS: Final = frozenset({*_EXACT, type(None)})
@@ -27,20 +26,15 @@ def compiled(cls: type, *, natural: bool = False) -> Callable[[tuple[Any, ...]],
 
     It raises ProtocolError for an invalid array. `natural`: all its ints must be 0 to 2**63 - 1.
     """
-    text, names = _written(cls, natural)
+    text, names = _generate(cls, natural)
     # Not by `compile`, whose first call in a process makes all classes of `ast`: that takes longer than all of this.
-    exec(text, names)  # noqa: S102 - it is made of our own classes
+    exec(text, names)  # noqa: S102 - generated from our own classes
     accept = names["accept"]
     accept.__code__ = accept.__code__.replace(co_filename=f"<check of {cls.__name__}>")
     return cast("Callable[[tuple[Any, ...]], Any]", accept)
 
 
-def source(cls: type, *, natural: bool = False) -> str:
-    """What is compiled for `cls`, to be read by people."""
-    return _written(cls, natural)[0]
-
-
-def _written(cls: type, natural: bool) -> tuple[str, dict[str, Any]]:
+def _generate(cls: type, natural: bool) -> tuple[str, dict[str, Any]]:
     """The source of the check, and its globals."""
     writer = _Writer(natural)
     arity = len(cls.__annotations__)
@@ -86,7 +80,7 @@ class _Writer:
             self.line(depth, f"if type({name}) is not {hint.__name__}:")
             text = f"{owner}{{type({name}).__name__}} where {hint.__name__} belongs"
             self.line(depth + 1, f"raise ProtocolError(f'{text}')")
-            if hint is int and not owner:  # those of a message are looked at together
+            if hint is int and not owner:  # a message's own ints are checked together
                 self._range([name], "an int", depth)
             return name
         if hint is Any:
@@ -130,7 +124,7 @@ class _Writer:
 
     def _range(self, names: list[str], what: str, depth: int) -> None:
         if self._natural and names:
-            # One test for all: a negative one keeps its sign, and a larger one its bit.
+            # One test for all: OR keeps the sign of a negative int, and the high bit of a large one.
             self.line(depth, f"if ({' | '.join(names)}) >> 63:")
             self.line(depth + 1, f"raise ProtocolError('{what} that is not from 0 to 2**63 - 1')")
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads what people write: text files with or without a byte-order mark, addresses and paths."""
+"""Parses what people write: text files with or without a byte-order mark, addresses and paths."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Final
 
 __all__ = ["absolute", "family_of", "is_numeric", "path_meant", "rows_of", "text_of"]
 
-MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
-LOOKED_AT: Final = 64
+SNIFFED_BYTES: Final = 64
 """How many bytes are checked for UTF-16 without a mark. Our files are ASCII, so every other byte would be zero."""
 
 
@@ -23,8 +23,8 @@ def text_of(data: bytes, errors: str = "strict") -> str:
         ValueError: it is not UTF-8; the sentence begins with a verb and says what to do.
 
     """
-    even, odd = data[:LOOKED_AT:2], data[1:LOOKED_AT:2]
-    if data.startswith(MARKS) or (len(odd) > 1 and any(even) is not any(odd)):
+    even, odd = data[:SNIFFED_BYTES:2], data[1:SNIFFED_BYTES:2]
+    if data.startswith(UTF16_MARKS) or (len(odd) > 1 and any(even) is not any(odd)):
         raise ValueError("is saved in UTF-16: save it as UTF-8")
     data = data.removeprefix(codecs.BOM_UTF8)
     try:
@@ -45,9 +45,7 @@ def rows_of(path: str) -> list[list[str]]:
 
 
 def absolute(path: str) -> str:
-    """The file that `path` means now, in one spelling. (`os.path.abspath` makes another of it where ".." follows a
-    link.)
-    """
+    """An absolute, normalized path. Unlike `os.path.abspath` it keeps "..", which may follow a symbolic link."""
     if os.altsep:  # Windows, which has drives, and follows no link before ".."
         return os.path.abspath(path)
     parts = [part for part in path.split(os.sep) if part not in {"", os.curdir}]
@@ -55,7 +53,7 @@ def absolute(path: str) -> str:
 
 
 def path_meant(address: str) -> str:
-    """`unix:/path` for an address that is a path without that word; "" for any other."""
+    """`unix:/path` for an address that is a path without that prefix; "" for any other."""
     if not address.startswith(("/", "./", "../", "~")):
         return ""
     return f"unix:{os.path.abspath(os.path.expanduser(address))}"

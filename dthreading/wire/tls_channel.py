@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One end of a TLS connection without its socket: whoever owns that carries the encrypted bytes. The only place of
-`ssl`, which takes longer to import than all else that a client needs; so this is imported for the first encrypted
-connection.
+"""One end of a TLS connection, without I/O: the owner of the socket carries the encrypted bytes.
 
-No certificate is trusted here: `auth` decides what it proves.
+The only module that imports `ssl`, which takes longer than all else that a client needs; so it is imported for the
+first encrypted connection. `auth` decides what a certificate proves.
 """
 
 from __future__ import annotations
@@ -21,16 +20,21 @@ if TYPE_CHECKING:
 
 __all__ = ["Channel", "certified_context", "client_context", "dial", "server_context"]
 
-Choice: TypeAlias = "Callable[[str | None], ssl.SSLContext | None]"
+ContextChooser: TypeAlias = "Callable[[str | None], ssl.SSLContext | None]"
 
 RECORD_BYTES: Final = 16384
-"""What is decrypted at once: the most that a record has. A larger buffer would only cost."""
+"""The size of one read: the largest TLS record."""
+
+
+def _context(protocol: int) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    return context
 
 
 def client_context() -> ssl.SSLContext:
     """The context for a connector that authenticates the server by the secret, not by its certificate."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context = _context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
@@ -40,7 +44,7 @@ def dial(identity: Identity | None, host: str) -> Channel:
     """Our end of a connection that we dialed.
 
     Args:
-        identity: what proves who we are. With a key, the certificate that is shown is not looked at here.
+        identity: our credentials. With a key, the server's certificate is not verified here.
         host: the name or address that was dialed, which a certificate has to name.
 
     Raises:
@@ -48,38 +52,37 @@ def dial(identity: Identity | None, host: str) -> Channel:
 
     """
     if not isinstance(identity, Certificates):
-        return Channel(_keyed(), host if identity is None else identity.group)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    _believe(context, identity.authority)
-    _load(context, identity)
+        return Channel(_cached_client_context(), host if identity is None else identity.group)
+    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    _load_authority(context, identity.authority)
+    _load_certificate(context, identity)
     return Channel(context, host)
 
 
-_keyed: Final = cache(client_context)
+_cached_client_context: Final = cache(client_context)
 
 
-def _load(context: ssl.SSLContext, certificates: Certificates) -> None:
+def _load_certificate(context: ssl.SSLContext, certificates: Certificates) -> None:
     try:
-        context.load_cert_chain(_there(certificates.certificate) or "", _there(certificates.key))
+        context.load_cert_chain(_readable(certificates.certificate) or "", _readable(certificates.key))
     except ssl.SSLError as error:
         raise NotAuthenticated(
             f"the certificate {certificates.certificate} and its key do not fit, or are none: {_reason(error)}"
         ) from None
 
 
-def _believe(context: ssl.SSLContext, authority: str) -> None:
+def _load_authority(context: ssl.SSLContext, authority: str) -> None:
     try:
         if authority:
-            context.load_verify_locations(_there(authority))
+            context.load_verify_locations(_readable(authority))
         else:
             context.load_default_certs()
     except ssl.SSLError as error:
         raise NotAuthenticated(f"{authority} holds no certificate of an authority: {_reason(error)}") from None
 
 
-def _there(path: str) -> str | None:
-    """The path, if there is one."""
+def _readable(path: str) -> str | None:
+    """The path, once it is known to be readable; None for ""."""
     if not path:
         return None
     try:
@@ -89,150 +92,149 @@ def _there(path: str) -> str | None:
         raise NotAuthenticated(f"{path} cannot be read: {error.strerror}") from None
 
 
-def server_context(certificate: str, choose: Choice) -> ssl.SSLContext:
-    """For an acceptor whose connectors know a secret.
+def server_context(certificate: str, choose: ContextChooser) -> ssl.SSLContext:
+    """The context for an acceptor whose connectors know the secret.
 
     Args:
-        certificate: the file with what it shows, and the key.
-        choose: is told the name that a connector asks for, and may give another context for it.
+        certificate: the file with its certificate and key.
+        choose: gets the server name (SNI) that a connector asks for, and may return another context for it.
 
     """
-    context = _accepting(choose)
+    context = _listening_context(choose)
     context.load_cert_chain(certificate)
     return context
 
 
-def certified_context(certificates: Certificates, choose: Choice) -> ssl.SSLContext:
-    """For an acceptor that shows a certificate which was issued, and looks at its connectors', if they have any.
+def certified_context(certificates: Certificates, choose: ContextChooser) -> ssl.SSLContext:
+    """The context for an acceptor with an issued certificate, which verifies its connectors' if they have any.
 
     Raises:
         NotAuthenticated: the files cannot be used.
 
     """
-    context = _accepting(choose)
-    _load(context, certificates)
-    _believe(context, certificates.authority)
+    context = _listening_context(choose)
+    _load_certificate(context, certificates)
+    _load_authority(context, certificates.authority)
     context.verify_mode = ssl.CERT_OPTIONAL
     return context
 
 
-def _accepting(choose: Choice) -> ssl.SSLContext:
-    def asked(connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: ssl.SSLContext) -> None:
+def _listening_context(choose: ContextChooser) -> ssl.SSLContext:
+    def on_server_name(connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: ssl.SSLContext) -> None:
         connection.context = choose(name) or connection.context
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context = _context(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0  # or an idle connection would begin with bytes that mean nothing to us
-    context.sni_callback = asked
+    context.sni_callback = on_server_name
     return context
 
 
 class Channel:
-    """See above. One thread at a time may use it.
+    """One end of a TLS connection. One thread at a time may use it.
 
     Args:
-        context: of this end.
-        name: that a connector asks for; None for an acceptor.
+        context: this end's.
+        name: the server name that a connector asks for; None for an acceptor.
 
     """
 
     def __init__(self, context: ssl.SSLContext, name: str | None = None) -> None:
-        self._came = ssl.MemoryBIO()
-        self._leaves = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._came, self._leaves, server_side=name is None, server_hostname=name)
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=name is None, server_hostname=name)
         self._read: Any = self._tls.read
         self.established = False
         """Whether the handshake is over."""
         self.ended = False
-        """Whether the other end has said that nothing more will come."""
+        """Whether the other end has closed the TLS connection."""
         self.distrusted = False
-        """Whether it ended because one side does not believe the other's certificate."""
+        """Whether it failed because one side does not trust the other's certificate."""
 
     def decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Takes what came from the socket (b"" to begin with); `leaving` may have an answer to it.
+        """Decrypts bytes from the socket (b"" starts the handshake). `leaving` may have an answer afterwards.
 
         Raises:
             ProtocolError: the other end speaks no TLS, or another one.
 
         """
-        came = self._came
-        came.write(data)
+        incoming = self._incoming
+        incoming.write(data)
         try:
             if not self.established:
                 self._tls.do_handshake()
                 self.established = True
-            if not came.pending:
+            if not incoming.pending:
                 return b""
             plain: bytes = self._read(RECORD_BYTES)
-            if came.pending:
-                return self._read_on(plain)
+            if incoming.pending:
+                return self._read_rest(plain)
         except ssl.SSLWantReadError:
             return b""
         except ssl.SSLError as error:
-            raise self._broken(error) from None
+            raise self._protocol_error(error) from None
         self.ended = not plain
         return plain
 
     def decrypt_in_place(self, buffer: memoryview, size: int) -> int | bytes:
-        """`decrypt` of the first `size` bytes of `buffer`, once the handshake is over. What one record says takes their
-        place, as nearly always, and this is its length. What several say is returned.
+        """`decrypt` for the first `size` bytes of `buffer`, after the handshake. A single record, the usual case, is
+        decrypted into `buffer`, and its length returned. Several records are returned as bytes.
         """
-        came = self._came
-        came.write(buffer[:size])
+        incoming = self._incoming
+        incoming.write(buffer[:size])
         try:
             count: int = self._read(RECORD_BYTES, buffer)
-            if came.pending:
-                return self._read_on(bytes(buffer[:count]))
+            if incoming.pending:
+                return self._read_rest(bytes(buffer[:count]))
         except ssl.SSLWantReadError:
             return 0
         except ssl.SSLError as error:
-            raise self._broken(error) from None
+            raise self._protocol_error(error) from None
         self.ended = not count
         return count
 
-    def _read_on(self, plain: bytes) -> bytes:
-        """There is more than one record."""
-        pieces, came, read = [plain], self._came, self._read
+    def _read_rest(self, plain: bytes) -> bytes:
+        """`plain`, followed by the other complete records."""
+        pieces, incoming, read = [plain], self._incoming, self._read
         try:
-            while pieces[-1] and came.pending:
+            while pieces[-1] and incoming.pending:
                 pieces.append(read(RECORD_BYTES))
         except ssl.SSLWantReadError:
-            pass  # the beginning of a record, which will go on
+            pass  # an incomplete record
         else:
             self.ended = not pieces[-1]
         return b"".join(pieces)
 
-    def _broken(self, error: ssl.SSLError) -> ProtocolError:
+    def _protocol_error(self, error: ssl.SSLError) -> ProtocolError:
         if isinstance(error, ssl.SSLCertVerificationError):
             self.distrusted = True
             return ProtocolError(f"its certificate is not believed: {error.verify_message}")
-        self.distrusted = "ALERT" in (error.reason or "")  # which a server sends after our end of the handshake
+        self.distrusted = "ALERT" in (error.reason or "")  # a server's alert comes after our handshake is done
         who = "it does not believe our certificate" if self.distrusted else "no TLS connection"
         return ProtocolError(f"{who}: {_reason(error)}")
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """What is to be sent for `data`, after all that was `leaving`."""
+        """The bytes to send for `data`, after any that `leaving` would have returned."""
         self._tls.write(data)
-        return self._leaves.read()
+        return self._outgoing.read()
 
     def leaving(self) -> bytes:
-        """What is to be sent for the handshake."""
-        return self._leaves.read()
+        """The handshake bytes to send."""
+        return self._outgoing.read()
 
     @property
     def context(self) -> ssl.SSLContext:
-        """The one that was chosen for the name that was asked for."""
+        """The context that was chosen for the requested server name."""
         return self._tls.context
 
     @property
     def binding(self) -> Binding:
-        """How a connection that we dialed is bound."""
+        """The binding of a connection that we dialed."""
         certificate = self._tls.getpeercert(binary_form=True) or b""
         return Binding.to_certificate(certificate, certified=self._tls.context.verify_mode is ssl.CERT_REQUIRED)
 
     @property
     def other(self) -> str:
-        """The common name in the certificate that a connector has shown; "": none, or an authority of no matter."""
+        """The common name in the connector's verified certificate; "" if there is none."""
         subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
         names = [value for part in subject for name, value in part if name == "commonName"]
         return str(names[0]) if names else ""

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is special about Unix sockets: who is at the other end, and how long their paths may be.
+"""Unix sockets: the credentials of the other end, and paths that are too long for `bind` and `connect`.
 
-The system takes 108 bytes (104 on macOS), with the final zero. Linux has a short name for any folder that a process has
-open. So a socket lies where it would lie anyway, and all who can enter its folder find it: a place elsewhere, as below
-/tmp, may be another one for a service (`PrivateTmp=`).
+A path may have 108 bytes (104 on macOS), with the final zero. A longer one is reached through /proc/self/fd, not moved
+elsewhere: a service with `PrivateTmp=` would not find a socket below /tmp.
 """
 
 import contextlib
@@ -22,7 +21,7 @@ AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
 """On Windows no socket has it."""
 
 PATH_BYTES_MAX: Final = 103
-"""What every system takes."""
+"""The longest path that every system takes."""
 
 
 @contextlib.contextmanager
@@ -64,7 +63,7 @@ class Peer(NamedTuple):
 
 
 def peer_of(connection: socket.socket) -> Peer | None:
-    """Who that is. None: it is no Unix socket, or the system cannot say."""
+    """The process at the other end; None if it is no Unix socket, or the system cannot tell."""
     if connection.family != AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
         return None
     process, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))

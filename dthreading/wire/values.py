@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue items <-> bytes. Servers never look inside an item; its priority travels beside it (see `priorities`).
+"""Encodes queue items as bytes, and decodes them. Servers never look inside; see also `priorities`.
 
 An item's first byte says how the rest was made. msgpack where that keeps every type exactly, as decided by `type() is`
 (a list is no tuple, an IntEnum no int, a bytearray no bytes); pickle elsewhere, which only clients of the group load;
@@ -14,7 +14,7 @@ import msgpack
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import pickles
-from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
+from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 
@@ -28,7 +28,7 @@ PICKLED: Final = b"p"
 SERIALIZED: Final = b"s"
 
 PLAIN_ELEMENTS_MAX: Final = 64
-"""The most elements that are looked at one by one; above it pickle, which looks in C, is faster."""
+"""The most elements whose types are checked in Python; above it pickle, which is written in C, is faster."""
 
 _BIG_INT: Final = 1
 _TUPLE: Final = 2
@@ -46,7 +46,7 @@ class Serializer(Protocol):
 
 
 def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
-    """The bytes that stand for `item`.
+    """The item as bytes.
 
     Raises:
         TypeError: the item cannot be serialized; nothing was sent.
@@ -68,12 +68,12 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
 
 
 def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
-    """The item that `body` stands for: equal to what was put, not identical with it.
+    """The item that `body` encodes: equal to what was put, not identical with it.
 
     Raises:
         ProtocolError: the bytes of plain values are damaged.
         TypeError: it was put by a newer version, or with a `serializer=` that this queue has not, or was pickled for
-            one that has its own: whoever gives one may do so because a pickle runs code here.
+            one that has its own: a serializer may be chosen because unpickling runs code.
 
     """
     kind, rest = body[:1], body[1:]
@@ -94,7 +94,7 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
 
 
 class _Budget:
-    """How many elements may still be looked at, and which containers were."""
+    """How many elements may still be checked, and the ids of the containers seen so far."""
 
     def __init__(self, elements: int) -> None:
         self.elements = elements
@@ -147,8 +147,8 @@ def _unpack(data: bytes, depth: int) -> Any:
             raise ProtocolError("an item with a tuple that is none")
         return tuple(elements)
 
-    if len(data) > SHORT_BYTES and is_suspect(data):
-        survey(data)
+    if len(data) > SHORT_BYTES:
+        check_cost(data)
     try:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=unpack_extension)
     except (ProtocolError, _Newer, MemoryError):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What stands in a queue for a large item. Its first byte is that of no other item (see `values`)."""
+"""Vouchers: the placeholders of large items in a queue. No other item has their first byte (see `values`)."""
 
 from typing import Final
 

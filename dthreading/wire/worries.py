@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one list of what somebody should look at in a replica, each with what to do about it.
+"""The problems of a replica that need an operator's attention, each with what to do about it.
 
 It is derived from a replica's status. `dthreading status` prints it, the replica logs each worry when it begins and
 ends, and its metrics count them by kind, for one alert each. Older replicas report less, and so have fewer.
@@ -22,8 +22,8 @@ __all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
 ENDS_SOON_S: Final = 14 * 86400
 """How long before it expires a certificate or a grant is warned about."""
 
-ROOM_BYTES: Final = 100_000_000
-"""What a replica's log may take until its next snapshot has replaced it, with some to spare."""
+LOG_BYTES: Final = 100_000_000
+"""How much a replica's log may grow until the next snapshot, with a margin."""
 
 SNAPSHOTS: Final = 2
 """The free space needed, in multiples of the newest snapshot: the next one may be larger."""
@@ -49,13 +49,13 @@ class Kind(StrEnum):
 
 
 class Worry(NamedTuple):
-    """One thing that is not as it should be."""
+    """One problem."""
 
     kind: Kind
     text: str
     """What it is, and what to do."""
     over: str
-    """What is said when it has ended."""
+    """The message for when it is resolved."""
     about: tuple[int, str] = (0, "")
     """The id and address of the other member that it is about; or 0, and what tells it from others of its kind."""
 
@@ -147,7 +147,7 @@ def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
             " it cannot be started again. Replace it (`dthreading members replace`) while the others run"
         )
         yield Worry(Kind.DIRECTORY_GONE, text, over)
-    elif (free := status.get("disk_free")) is not None and free < ROOM_BYTES + SNAPSHOTS * status["snapshot_bytes"]:
+    elif (free := status.get("disk_free")) is not None and free < LOG_BYTES + SNAPSHOTS * status["snapshot_bytes"]:
         text = (
             f"{address} has {free // 1_000_000} MB left on its disk, and ends when that is full: make room where"
             f" {status['directory']} is"

@@ -265,12 +265,12 @@ def test_a_replica_that_has_applied_nothing_has_no_backup() -> None:
 def test_a_checksum_does_not_ask_how_the_parts_are_cut() -> None:
     whole = b"".join(sealed([b"state" * 100], "group", 1))
     for step in 1, 7, 31, 32, 33, 1000:
-        checking = BackupChecker()
+        checker = BackupChecker()
         for start in range(0, len(whole), step):
-            checking.saw(whole[start : start + step])
-        assert checking.is_whole
-        checking.saw(b"x")
-        assert not checking.is_whole
+            checker.update(whole[start : start + step])
+        assert checker.is_whole
+        checker.update(b"x")
+        assert not checker.is_whole
 
 
 def test_a_file_is_sent_in_few_parts() -> None:

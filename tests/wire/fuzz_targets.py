@@ -75,7 +75,7 @@ def judge(body: bytes, name: str) -> None:
         message = decoder.decode(body)
     except ProtocolError:
         if name not in {"peer", "introduction"} and len(body) < 4096:
-            # Replicas' words have rules besides; and a survey may refuse what only claims more than it has.
+            # Replicas' words have rules besides; and `check_cost` may refuse what only claims more than it has.
             expected = reference(body, table)
             assert expected is None, "refused, and nothing is wrong with it"
         return
@@ -122,11 +122,11 @@ def streams(luck: random.Random) -> int:
         except ProtocolError:
             refused = True
         refused = refused or decoder.broken is not None
-        assert decoder.partial <= most + 4 + step, "it keeps more than it may"
+        assert len(decoder._buffer) <= most + 4 + step, "it keeps more than it may"
         at += step
     assert got == bodies
     assert refused == bad
-    assert refused or decoder.partial == 0
+    assert refused or len(decoder._buffer) == 0
     return len(bodies) + bad
 
 

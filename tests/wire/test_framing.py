@@ -23,7 +23,7 @@ def test_frames_survive_any_cutting(bodies: list[bytes], cuts: list[int]) -> Non
         got += decoder.feed(stream[position : position + cut])
         position += cut
     assert got == bodies
-    assert decoder.partial == 0
+    assert len(decoder._buffer) == 0
 
 
 @pytest.mark.parametrize("size", [0, 101, 2**32 - 1])

@@ -15,7 +15,7 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import TAGS
-from dthreading.wire.schema import compiled, source
+from dthreading.wire.schema import compiled
 from replicas.daemon.sockets.introduction import Introduction
 from replicas.machine.log_commands import Audit, Delete, Expire, Reset
 from replicas.paxos.messages import MESSAGES
@@ -101,11 +101,10 @@ def test_a_check_that_forgets_a_field_is_noticed(hint: type, monkeypatch: pytest
 
     fields = [("first", Any), ("second", hint)]
     cls = NamedTuple("Forgetful", fields)  # type: ignore[misc]
-    whole = source(cls)
+    whole, names = schema._generate(cls, False)
     lines = whole.splitlines()
     place = next(at for at, line in enumerate(lines) if f"is not {hint.__name__}" in line)
-    names = schema._written(cls, False)[1]
-    monkeypatch.setattr(schema, "_written", lambda *_: ("\n".join(lines[:place] + lines[place + 2 :]), names))
+    monkeypatch.setattr(schema, "_generate", lambda *_: ("\n".join(lines[:place] + lines[place + 2 :]), names))
     monkeypatch.setitem(globals(), "CASES", 50)
     with pytest.raises(AssertionError):
         test_compiled_and_plain_checks_agree(cls)

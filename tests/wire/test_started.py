@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from dthreading.wire.main_module import MainModule, find_started
+from dthreading.wire.main_module import MainModule, find_loaded
 
 
 @pytest.fixture
@@ -26,21 +26,21 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_a_file_of_this_machine_is_that_file(file: Path, tmp_path: Path) -> None:
     """By whatever path; and no other of its name."""
-    assert find_started(MainModule("chores", str(file))) == "shop.chores"
+    assert find_loaded(MainModule("chores", str(file))) == "shop.chores"
     (tmp_path / "link").symlink_to(file.parent)
-    assert find_started(MainModule("chores", str(tmp_path / "link" / "chores.py"))) == "shop.chores"
+    assert find_loaded(MainModule("chores", str(tmp_path / "link" / "chores.py"))) == "shop.chores"
     other = tmp_path / "chores.py"
     other.touch()
-    assert find_started(MainModule("chores", str(other))) is None
+    assert find_loaded(MainModule("chores", str(other))) is None
 
 
 @pytest.mark.usefixtures("file")
 def test_a_file_of_another_machine_is_known_by_its_name() -> None:
     """There the project may lie in another folder."""
-    assert find_started(MainModule("chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
-    assert find_started(MainModule("shop.chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
-    assert find_started(MainModule("chores", "/nowhere/here/chores.py")) is None
+    assert find_loaded(MainModule("chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
+    assert find_loaded(MainModule("shop.chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
+    assert find_loaded(MainModule("chores", "/nowhere/here/chores.py")) is None
 
 
 def test_this_program_finds_itself() -> None:
-    assert find_started(MainModule.here()) == "__main__"
+    assert find_loaded(MainModule.here()) == "__main__"

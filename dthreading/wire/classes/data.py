@@ -27,7 +27,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.classes import pickled
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.codec import packing
-from dthreading.wire.frame_cost import SHORT_BYTES, is_suspect, survey
+from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import INT_BYTES_MAX
 
 __all__ = ["MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of"]
@@ -262,8 +262,8 @@ class Data:
             ProtocolError: the bytes are invalid, or name a class that is not known here.
 
         """
-        if len(data) > SHORT_BYTES and is_suspect(data):
-            survey(data)
+        if len(data) > SHORT_BYTES:
+            check_cost(data)
         try:
             return self._unpack(data)
         except (ProtocolError, MemoryError):
