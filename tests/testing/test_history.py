@@ -463,3 +463,12 @@ def test_both_sides_of_a_read_write_lock_are_recorded(group, name):
     in_threads(read, read, write, write)
     assert len(history) == 120
     history.check()
+
+
+def test_a_barrier_may_break_by_the_timeout_that_it_was_made_with() -> None:
+    """`wait()` is recorded with a timeout of None, which stands for the barrier's own."""
+    history = History()
+    barrier = history.watch(threading.Barrier(2, timeout=0.01))
+    with pytest.raises(threading.BrokenBarrierError):
+        barrier.wait()
+    history.check()

@@ -200,7 +200,7 @@ class Barrier(Model):
         default = self.arguments[2] if len(self.arguments) > 2 else None
         if call.operation != "wait":
             return False
-        return call.outcome is Outcome.UNKNOWN or call.argument(0, default) is not None
+        return call.outcome is Outcome.UNKNOWN or call.argument(0, None) is not None or default is not None
 
     def _is_full(self, state: Round) -> bool:
         return len(state.arrived) == self.parties_wanted
