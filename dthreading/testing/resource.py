@@ -104,12 +104,11 @@ class Resource:
         self._state = _State(initial)
         self._upto = 0
         self._numbers = itertools.count(1)
-        number = next(_instances)
-        self._me = f"{os.getpid()}.{number}"
+        self._instance = next(_instances)
         self._answers: dict[str, tuple[bool, Any]] = {}
         """By line, of this process's own: whether it was let in, and what was there then."""
         self._reading = threading.Lock()
-        _alive[number] = self
+        _alive[self._instance] = self
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Resource, (self.path.absolute(), self._initial)
@@ -180,6 +179,11 @@ class Resource:
                 what = f"{'writes' if written else 'reads'} {self.path.name} = {state.value!r:.80}"
                 yield Event(at, process, what + (f", holding fence {held}" if held else ""), routine=True)
 
+    @property
+    def _me(self) -> str:
+        """How this object's lines begin. A forked child inherits the object, so the process id is not kept."""
+        return f"{os.getpid()}.{self._instance}"
+
     def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
         line = f"{self._me}.{next(self._numbers)}"
         who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
@@ -196,10 +200,11 @@ class Resource:
         with self._reading:
             came = self._whole_lines(self._upto)
             self._upto += len(came)
+            own = f"{self._me}."
             for text in came.splitlines():
                 line, *said = json.loads(text)
                 let_in = self._state.take(line, *said[:4])
-                if line.startswith(f"{self._me}."):
+                if line.startswith(own):
                     self._answers[line] = let_in, self._state.value if let_in else self._state.highest
 
     def _whole_lines(self, start: int) -> bytes:

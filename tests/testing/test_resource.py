@@ -66,3 +66,27 @@ os.kill(os.getpid(), signal.SIGKILL)
     assert done.returncode == -9
     assert (store.read(), store.writes) == (150, 50)
     store.check()
+
+
+def test_a_forked_child_gets_its_own_answers(tmp_path: Path) -> None:
+    """The child's write is refused. It lands after the parent's read, before that looks for its answer."""
+    program = f"""
+import os
+from dthreading.testing.resource import Resource
+store = Resource({str(tmp_path / "balance")!r}, 100)
+wait, go = os.pipe()
+if not (child := os.fork()):
+    os.read(wait, 1)
+    try:
+        store.write(90, 5)
+    finally:
+        os._exit(0)
+def then_the_child(file, data, write=os.write):
+    write(file, data)
+    write(go, b".")
+    os.waitpid(child, 0)
+os.write = then_the_child
+assert store.read(6) == 100
+assert store.readers() == {{os.getpid(): True, child: False}}
+"""
+    subprocess.run([sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(ROOT)}, check=True)
