@@ -26,7 +26,7 @@ def test_users_find_its_class_which_has_a_local_one_and_a_model(kind):
     assert getattr(package, kind.name) is kind.load()
     assert kind.load()._proxy_kind == kind.name
     assert kind.load() in local_class_of
-    assert kind.family is Family.CONDITION or MODELS[kind.name].kind == kind.name
+    assert kind.family is Family.CONDITION or MODELS[kind.name].__name__ == kind.name
 
 
 @EACH

@@ -18,22 +18,24 @@ from dthreading.testing.history.recorded import Call, Outcome, freeze
 
 __all__ = ["check"]
 
-LINES = {"acquire": "acquire", "put": "put", "get": "get"}
-"""Who stands in one line: those of one operation. (An Event serves all at once; a Condition's line is the model's.)"""
+OPERATIONS = ("acquire", "put", "get")
+"""Each has a wait queue of its own. (An Event serves all waiters at once; the model checks a Condition's order.)"""
 
 
 def check(name: str, calls: Sequence[Call]) -> None:
     """Raises AssertionError where a waiter of that object was overtaken."""
     puts = {freeze(call.argument(0, None)): call for call in calls if call.operation == "put"}
     repeated = len(puts) != sum(call.operation == "put" for call in calls)
-    for line in LINES:
-        waiters = [call for call in calls if call.operation == line and call.parked is not None]
-        others = sorted([call for call in calls if call.operation == line], key=lambda call: call.called)
-        for earlier in waiters:
-            for later in others:
-                if earlier.parked is None or later.called < earlier.parked:
+    for operation in OPERATIONS:
+        alike = [call for call in calls if call.operation == operation]
+        in_order = sorted(alike, key=lambda call: call.called)
+        for earlier in alike:
+            if earlier.parked is None:
+                continue
+            for later in in_order:
+                if later.called < earlier.parked:
                     continue
-                if earlier.returned is not None and later.called > earlier.returned:
+                if later.called > earlier.end:
                     break
                 why = _overtaken(earlier, later, {} if repeated else puts)
                 if why is not None:
@@ -45,18 +47,17 @@ def _served(call: Call) -> bool:
 
 
 def _overtaken(earlier: Call, later: Call, puts: dict[Any, Call]) -> str | None:
-    if not _served(later) or later.returned is None:
+    if not _served(later):
         return None
     if earlier.outcome is Outcome.UNKNOWN:
         return None  # when it stopped waiting nobody can tell
     if not _served(earlier):
-        gone = earlier.returned is not None and earlier.returned < later.returned
+        gone = earlier.end < later.end
         return None if gone else "who had waited before got nothing, and who came later was served"
-    assert earlier.returned is not None
-    if earlier.operation == "acquire" and type(earlier.value) is int and type(later.value) is int:
-        return "who came later has the smaller fence" if later.value < earlier.value else None
+    if earlier.fence is not None and later.fence is not None:
+        return "who came later has the smaller fence" if later.fence < earlier.fence else None
     if earlier.operation == "get":
         first, second = puts.get(freeze(later.value)), puts.get(freeze(earlier.value))
-        if first is not None and second is not None and first.returned is not None and first.returned < second.called:
+        if first is not None and second is not None and first.end < second.called:
             return "who came later got what was put before"
     return None

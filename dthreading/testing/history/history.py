@@ -20,13 +20,13 @@ import json
 import os
 from collections.abc import Iterable
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading.testing.history import fairness
-from dthreading.testing.history.journal import Journal, read_journal
 from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
 from dthreading.testing.history.models import MODELS
-from dthreading.testing.history.recorded import SESSION_ENDED, Call, Outcome, from_plain, from_row, to_plain, to_row
+from dthreading.testing.history.recorded import SESSION_ENDED, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
 
@@ -57,7 +57,7 @@ class History(Recording):
     """
 
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
-        super().__init__(process, None if journal is None else Journal(journal, process))
+        super().__init__(process, journal)
         self._here: ThisProcess | None = None
 
     def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
@@ -122,20 +122,16 @@ class History(Recording):
 
     def calls_of(self, name: str) -> list[Call]:
         """The calls to that object, and the ends of the sessions that made any."""
-        together = {name} | {other for other in self.objects if self._root(other) == name}
+        together = {name} | {other for other in self.objects if self.lock_of(other) == name}
         calls = [call for call in self.calls if call.object in together]
         sessions = {call.session for call in calls}
         endings = [call for call in self.calls if call.operation == SESSION_ENDED and call.session in sessions]
         return sorted([*calls, *endings], key=lambda call: call.called)
 
-    def _root(self, name: str) -> str:
-        kind, arguments = self.objects[name]
-        return str(arguments[0]) if kind == "Condition" else name
-
     def _roots(self) -> list[str]:
-        roots = dict.fromkeys(self._root(name) for name in self.objects)
-        unknown = sorted({call.object for call in self.calls if call.object} | set(roots) - set(self.objects))
-        undeclared = [name for name in unknown if name not in self.objects]
+        """The objects that are searched: all but the conditions, which go with their locks."""
+        roots = dict.fromkeys(map(self.lock_of, self.objects))
+        undeclared = sorted({*roots, *(call.object for call in self.calls if call.object)} - self.objects.keys())
         if undeclared:
             raise ValueError(f"what are {undeclared}? say so with declare()")
         return list(roots)
@@ -144,8 +140,8 @@ class History(Recording):
         """A fence belongs to one grant, whatever the lock: a thread's deeper acquires repeat their own."""
         owners: dict[int, Call] = {}
         for call in self.calls:
-            if call.operation == "acquire" and call.outcome is Outcome.RETURNED and type(call.value) is int:
-                owner = owners.setdefault(call.value, call)
+            if call.fence is not None:
+                owner = owners.setdefault(call.fence, call)
                 same = (owner.object, owner.session, owner.thread) == (call.object, call.session, call.thread)
                 if owner is not call and not (same and self.objects[call.object][0] != "Lock"):
                     raise AssertionError(f"one fence was given twice:\n    {owner}\n    {call}")
@@ -171,9 +167,7 @@ class History(Recording):
         if not isinstance(document, dict) or document.get("version") != VERSION:
             raise ValueError(f"not a history of version {VERSION}")
         history = cls(document["process"])
-        for name, (kind, *arguments) in document["objects"].items():
-            history.declare(name, kind, *map(from_plain, arguments))
-        history._go_on_after(map(from_row, document["calls"]))
+        history._load(document["objects"], map(from_row, document["calls"]))
         return history
 
     @classmethod
@@ -185,22 +179,33 @@ class History(Recording):
             ValueError: the file is no journal.
 
         """
-        process, objects, calls = read_journal(path)
-        history = cls(process)
-        for name, (kind, *arguments) in objects.items():
-            history.declare(name, kind, *arguments)
-        history._go_on_after(calls)
+        whole_lines, _, _ = Path(path).read_text(encoding="utf-8").rpartition("\n")  # the last may be truncated
+        first, *rows = map(json.loads, whole_lines.splitlines() or ["{}"])
+        if "process" not in first:
+            raise ValueError(f"{path} is no journal of a history")
+        history = cls(first["process"])
+        objects: dict[str, list[Any]] = {}
+        calls: dict[int, Call] = {}
+        for row in rows:
+            if "is" in row:
+                objects[row["object"]] = row["is"]
+            elif "forget" in row:
+                calls.pop(row["forget"], None)
+            else:
+                calls[row["number"]] = from_row(row)
+        history._load(objects, calls.values())
         history.session_lost_since()
         return history
 
-    def _go_on_after(self, calls: Iterable[Call]) -> None:
+    def _load(self, objects: dict[str, list[Any]], calls: Iterable[Call]) -> None:
+        """Takes stored objects and calls, and continues the numbering after them."""
+        for name, (kind, *arguments) in objects.items():
+            self.declare(name, kind, *map(from_plain, arguments))
         self.calls += calls
         highest = max((max(call.called, call.returned or 0, call.parked or 0) for call in self.calls), default=0)
         self._positions = itertools.count(highest + 1)
         self._numbers = itertools.count(max((call.number for call in self.calls), default=0) + 1)
-        for call in self.calls:
-            if call.operation == SESSION_ENDED:
-                self._lives[call.process] = self._lives.get(call.process, 0) + 1
+        self._lives.update(call.process for call in self.calls if call.operation == SESSION_ENDED)
 
     @classmethod
     def merged(cls, histories: Iterable[History]) -> History:

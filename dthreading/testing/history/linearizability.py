@@ -12,6 +12,9 @@ J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testi
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -48,7 +51,7 @@ class Moment:
     call: Call
     part: str
     index: int
-    after: tuple[int, ...]
+    after: int | None
     """What must have taken effect before."""
     before: int | None
     """What must not have: the end of its session."""
@@ -81,22 +84,20 @@ class _Search:
         self.model = model
         model.prepare(calls)
         self.moments: list[Moment] = []
-        ends: list[tuple[int, int, int]] = []
+        ends: list[tuple[float, int]] = []
         last_of: dict[int, int] = {}
         endings: dict[str, int] = {}
         kin: dict[object, int] = {}
         for call in sorted(calls, key=lambda call: (call.operation != SESSION_ENDED, call.called)):
             previous = last_of.get(call.after) if call.after is not None else None
-            for part in model.parts(call) if call.operation != SESSION_ENDED else ("",):
+            for part in model.parts(call):
                 index = len(self.moments)
-                after = () if previous is None else (previous,)
                 likeness = None if call.is_settled else model.kin(call)
                 like = kin.get(likeness) if likeness is not None else None
                 kin[likeness] = index
-                self.moments.append(Moment(call, part, index, after, endings.get(call.session), like))
+                self.moments.append(Moment(call, part, index, previous, endings.get(call.session), like))
                 if call.is_settled:
-                    assert call.returned is not None
-                    ends.append((call.returned, index, call.called))
+                    ends.append((call.end, index))
                 previous = index
             if call.operation == SESSION_ENDED:
                 endings[call.session] = index
@@ -107,44 +108,37 @@ class _Search:
             if moment.before is not None and not moment.call.is_settled:
                 self.closed[moment.before] = self.closed.get(moment.before, 0) | 1 << moment.index
         self.forgotten: tuple[Call, ...] = ()
-        self.ends = [index for _, index, _ in sorted(ends)]
+        self.ends = [index for _, index in sorted(ends)]
         self.ranks = {index: rank for rank, index in enumerate(self.ends)}
         self.candidates = self._candidates()
 
     def _candidates(self) -> list[list[Moment]]:
-        """For each end, the moments that may come before it, those first that probably do."""
-        estimates = self.model.estimates([moment.call for moment in self.moments if not moment.after])
+        """For each end, the moments that may come before it, the likely ones first. Last, those left after all ends."""
+        estimates = self.model.estimates([moment.call for moment in self.moments if moment.after is None])
 
-        def probably(moment: Moment) -> tuple[float, float, int]:
+        def likelihood(moment: Moment) -> tuple[float, float, int]:
             call = moment.call
-            late = float("inf") if not call.is_settled or call.returned is None else call.returned
-            guess = estimates.get(call.number) if not moment.after else None
-            first, second = guess or (late, float("inf"))
-            return first, second, moment.index
+            guess = estimates.get(call.number) if moment.after is None else None
+            position, rank = guess or (call.end if call.is_settled else math.inf, math.inf)
+            return position, rank, moment.index
 
-        begun = sorted(self.moments, key=lambda moment: moment.call.called)
+        to_begin = deque(sorted(self.moments, key=lambda moment: moment.call.called))
         under_way: dict[int, Moment] = {}
         lists = []
-        position = 0
         for index in self.ends:
-            end = self.moments[index].call.returned
-            assert end is not None
-            while position < len(begun) and begun[position].call.called < end:
-                under_way[begun[position].index] = begun[position]
-                position += 1
-            lists.append(sorted(under_way.values(), key=probably))
+            while to_begin and to_begin[0].call.called < self.moments[index].call.end:
+                moment = to_begin.popleft()
+                under_way[moment.index] = moment
+            lists.append(sorted(under_way.values(), key=likelihood))
             del under_way[index]
-        for moment in begun[position:]:
-            under_way[moment.index] = moment
-        self.left_over = sorted(under_way.values(), key=probably)
-        return lists
+        return [*lists, sorted([*under_way.values(), *to_begin], key=likelihood)]
 
     def following(self, configuration: Configuration) -> Iterator[tuple[Configuration, Moment]]:
         """What may be next, one moment later."""
         passed, done, state = configuration
         ending = self.ends[passed] if passed < len(self.ends) else -1
-        for moment in self.candidates[passed] if passed < len(self.ends) else self.left_over:
-            if not self._may_come(moment, done, ending):
+        for moment in self.candidates[passed]:
+            if not self._may_come(moment, passed, done):
                 continue
             # Which of its calls that nobody knows the outcome of had taken effect makes no difference after a session's
             # end, but for the state: so those are all marked, and configurations that differ in them only are one.
@@ -155,24 +149,16 @@ class _Search:
                 elif next_state != state or moment.call.is_settled or moment.call.operation in {SESSION_ENDED, UNDO}:
                     yield (passed, done | bit, next_state), moment
 
-    def _may_come(self, moment: Moment, done: int, ending: int) -> bool:
+    def _may_come(self, moment: Moment, passed: int, done: int) -> bool:
         if done >> moment.index & 1:
             return False
         if moment.before is not None and done >> moment.before & 1:
             return False
         if moment.kin is not None and not done >> moment.kin & 1:
             return False
-        # A part whose call has ended was counted off with its end; what is under way stands in `done`.
-        return all(done >> index & 1 or self._has_passed(index, ending) for index in moment.after)
-
-    def _has_passed(self, index: int, ending: int) -> bool:
-        """Whether that moment's end lies behind: then it is in `done` no more."""
-        call = self.moments[index].call
-        if not call.is_settled:
-            return False
-        if ending == -1:
+        if moment.after is None or done >> moment.after & 1:
             return True
-        return self.ranks[index] < self.ranks[ending]
+        return self.ranks.get(moment.after, passed) < passed  # a moment leaves `done` once its end is passed
 
     def _pass_ends(self, passed: int, done: int, state: State) -> Configuration:
         """Past all ends whose moments have come, which are then forgotten: no other configuration lacks them."""
@@ -227,8 +213,8 @@ class _Search:
             return False
         if not settled:
             return True
-        for moment in self.left_over:
-            if moment.call.operation in {SESSION_ENDED, UNDO} and self._may_come(moment, done, -1):
+        for moment in self.candidates[passed]:
+            if moment.call.operation in {SESSION_ENDED, UNDO} and self._may_come(moment, passed, done):
                 return False
         forgotten = self._forgotten(configuration)
         self.forgotten = forgotten or self.forgotten
@@ -236,19 +222,19 @@ class _Search:
 
     def _forgotten(self, configuration: Configuration) -> tuple[Call, ...]:
         """Who has not come back although it could, or although it has taken effect."""
-        _, done, state = configuration
+        passed, done, state = configuration
         forgotten: dict[int, Call] = {}
-        for moment in self.left_over:
+        for moment in self.candidates[passed]:
             call = moment.call
             if call.outcome is not Outcome.OPEN or call.operation == SESSION_ENDED:
                 continue
             if moment.before is not None and done >> moment.before & 1:
                 continue
-            has_come = bool(done >> moment.index & 1)
-            is_last = moment.index + 1 == len(self.moments) or self.moments[moment.index + 1].call is not call
-            if (has_come and is_last) or (
-                not has_come and self._may_come(moment, done, -1) and self._can_go_on(moment, state)
-            ):
+            if done >> moment.index & 1:
+                is_forgotten = moment.index + 1 == len(self.moments) or self.moments[moment.index + 1].call is not call
+            else:
+                is_forgotten = self._may_come(moment, passed, done) and self._can_go_on(moment, state)
+            if is_forgotten:
                 forgotten[call.number] = call
         return tuple(forgotten.values())
 
@@ -278,18 +264,15 @@ def _shortened(model: Model, calls: Sequence[Call], finding: Finding, most: int)
     no order has none whatever follows, so the shortest is found by halves.
     """
     ends = sorted(call.returned for call in calls if call.is_settled and call.returned is not None)
-    low, high = 0, len(ends) - 1
-    while low < high:
-        middle = (low + high) // 2
-        tried = _Search(model, beginning(calls, ends[middle])).run(most, settled=False)
-        if tried.verdict is Verdict.VIOLATION:
-            high = middle
-        else:
-            low = middle + 1
-    shortest = _Search(model, beginning(calls, ends[high])).run(most, settled=False)
+
+    def judge(end: int) -> Finding:
+        return _Search(model, beginning(calls, end)).run(most, settled=False)
+
+    first = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: judge(end).verdict is Verdict.VIOLATION)
+    shortest = judge(ends[first])
     if shortest.culprit is None:
         return finding  # it cannot be decided so shortly
-    culprit = next(call for call in calls if call.returned == ends[high])
+    culprit = next(call for call in calls if call.returned == ends[first])
     return replace(shortest, culprit=culprit, configurations=finding.configurations)
 
 

@@ -8,6 +8,7 @@ Times (`at`) are for people.
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, fields
 from enum import Enum
 from typing import Any, Final, NamedTuple
@@ -79,6 +80,17 @@ class Call:
     def is_settled(self) -> bool:
         """Whether its outcome is known, so that it has taken effect exactly once, before it came back."""
         return self.outcome is Outcome.RETURNED or self.outcome is Outcome.RAISED
+
+    @property
+    def end(self) -> float:
+        """The position at which it returned; infinity if it has not."""
+        return math.inf if self.returned is None else self.returned
+
+    @property
+    def fence(self) -> int | None:
+        """The fence that an acquire was granted, if that was recorded."""
+        granted = self.operation == "acquire" and self.outcome is Outcome.RETURNED
+        return self.value if granted and type(self.value) is int else None
 
     def allows(self, answer: Any) -> bool:
         """Whether a model's answer is what the caller saw."""

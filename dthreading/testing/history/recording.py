@@ -1,37 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What happened, call by call, as it is told: by `watching`, a simulator, or a program with clients of its own."""
+"""Records calls and their outcomes as they are reported: by `watching`, a simulator, or a program's own clients.
+
+A journal is the same on disk, as lines of JSON. The first line names the process. Each further line declares an object,
+or gives what is known of a call by then; the last line about a call counts. A line is one append, so all threads may
+write, and the process may be killed at any moment.
+"""
 
 from __future__ import annotations
 
 import itertools
+import json
+import os
+from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from dthreading.testing.history.journal import Journal
 from dthreading.testing.history.models import MODELS
-from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome
+from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome, to_plain, to_row
 
 __all__ = ["Recording"]
 
 
 class Recording:
-    """What happened, call by call. All threads may record at once: each step is one atomic operation.
+    """The recording half of `History`, which describes the arguments. Each step is atomic: all threads may record."""
 
-    Args:
-        process: what this process is called in its own calls.
-        journal: is told all of it as well, at once.
-
-    """
-
-    def __init__(self, process: str = "this process", journal: Journal | None = None) -> None:
+    def __init__(self, process: str, journal: str | os.PathLike[str] | None) -> None:
         self.process = process
-        self._journal = journal
         self.calls: list[Call] = []
         self.objects: dict[str, tuple[str, tuple[Any, ...]]] = {}
         """By name: the kind, and the arguments it was made with."""
         self._numbers = itertools.count(1)
         self._positions = itertools.count(1)
-        self._lives: dict[str, int] = {}
+        self._lives: Counter[str] = Counter()
+        """By process, how many of its sessions have ended."""
+        flags = os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_APPEND
+        self._journal = None if journal is None else os.open(journal, flags, 0o666)
+        self._write(lambda: {"process": process})
 
     def __len__(self) -> int:
         return len(self.calls)
@@ -49,8 +54,8 @@ class Recording:
         """
         if kind not in MODELS and kind != "Condition":
             raise ValueError(f"no model of a {kind!r}: there are {', '.join(sorted(MODELS))} and Condition")
-        if object not in self.objects and self._journal is not None:
-            self._journal.declare(object, kind, arguments)
+        if object not in self.objects:
+            self._write(lambda: {"object": object, "is": [kind, *map(to_plain, arguments)]})
         if self.objects.setdefault(object, (kind, arguments)) != (kind, arguments):
             raise ValueError(f"{object!r} was declared otherwise: {self.objects[object]}")
 
@@ -85,16 +90,24 @@ class Recording:
     def forget(self, call: Call) -> None:
         """Removes a call that never reached the object."""
         self.calls.remove(call)
-        if self._journal is not None:
-            self._journal.forget(call)
+        self._write(lambda: {"forget": call.number})
 
     def _keep(self, call: Call) -> None:
+        self._write(lambda: to_row(call))
+
+    def _write(self, row: Callable[[], dict[str, Any]]) -> None:
+        """Appends a row to the journal. Without a journal it is not even built: values need not fit into JSON then."""
         if self._journal is not None:
-            self._journal.call(call)
+            os.write(self._journal, json.dumps(row()).encode() + b"\n")
+
+    def lock_of(self, name: str) -> str:
+        """The lock of a Condition, with which it is judged; for any other object, that object."""
+        kind, arguments = self.objects[name]
+        return str(arguments[0]) if kind == "Condition" else name
 
     def session_of(self, process: str) -> str:
         """What the present session of `process` is called."""
-        life = self._lives.get(process, 0)
+        life = self._lives[process]
         return f"{process}, life {life + 1}" if life else process
 
     def parked(self, call: Call) -> None:
@@ -162,7 +175,7 @@ class Recording:
         if since is not None:
             ending.called = since
         self._keep(ending)
-        self._lives[process] = self._lives.get(process, 0) + 1
+        self._lives[process] += 1
 
     def session_lost_since(self) -> None:
         """The present session of this process is lost, and the group may have ended it at any moment since it last

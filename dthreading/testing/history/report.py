@@ -24,16 +24,14 @@ def describe(name: str, made: tuple[str, tuple[Any, ...]], calls: Sequence[Call]
         lines += [f"  ! {call}" for call in finding.forgotten]
         prefix = [call for call in calls if call not in finding.forgotten]
     else:
-        end = finding.culprit.returned
-        assert end is not None
         lines = [f"{what}: no order of its calls explains this one:", f"  ! {finding.culprit}"]
-        prefix = [call for call in calls if call.called < end and call is not finding.culprit]
+        prefix = [call for call in calls if call.called < finding.culprit.end and call is not finding.culprit]
     lines += ["Up to there, by when they began ([began, came back], ~ may overlap it):"]
     if len(prefix) > CALLS_SHOWN_MAX:
         lines.append(f"    ({len(prefix) - CALLS_SHOWN_MAX} earlier calls)")
     begun = None if finding.culprit is None else finding.culprit.called
     for call in prefix[-CALLS_SHOWN_MAX:]:
-        overlaps = begun is not None and (call.returned is None or call.returned > begun)
+        overlaps = begun is not None and call.end > begun
         lines.append(f"  {'~' if overlaps else ' '} {call}")
     lines += ["Before it the object may have been in state:", *(f"    {state}" for state in finding.states)]
     return "\n".join(lines)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 import time
 from collections.abc import Callable
@@ -151,7 +152,7 @@ class Watched:
         rest = [named.get(parameter, default) for parameter, default in METHODS[name][len(given) :]]
         while rest and rest[-1] is None:
             rest.pop()
-        target = self._here.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
+        target = self._here.history.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
         record = self._record_ahead if name == "release" else self._record
         return record(target, name, (*given, *rest), lambda: method(*given, **named))
 
@@ -161,17 +162,12 @@ class Watched:
         """
         here = self._here
         session = runtime.client().session if isinstance(self.watched, Proxy) else 0
-        call = here.begin(target, operation, arguments)
-        try:
-            make()
-        except BaseException as error:
-            here.failed(call, error)
-            raise
+        call, _ = here.run(target, operation, arguments, make)
         if session and not self._is_logged(session):
             lost = LockLost if operation in NEVER_ASKED_AGAIN else OutcomeUnknown
             here.failed(call, lost("its session ended on the way"))
         else:
-            here.returned(call, None, None)
+            here.returned(call, None)
 
     def _is_logged(self, session: int) -> bool:
         proxy = self.watched
@@ -179,8 +175,9 @@ class Watched:
         return looked and runtime.client().session == session
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
-        hold = self._hold if operation == "acquire" else None
-        return record(self._here, target, operation, arguments, make, hold)
+        call, value = self._here.run(target, operation, arguments, make)
+        self._here.returned(call, value, self._hold() if operation == "acquire" and value is True else None)
+        return value
 
     def _hold(self) -> Hold | None:
         """What this thread has just been granted, of a lock of ours."""
@@ -211,43 +208,19 @@ class WatchedSide(Watched):
         return level if level.fence else None
 
 
-def record(
-    here: ThisProcess,
-    target: str,
-    operation: str,
-    arguments: tuple[Any, ...],
-    make: Callable[[], Any],
-    hold: Callable[[], Hold | None] | None = None,
-) -> Any:
-    """Makes a call, and records it."""
-    call = here.begin(target, operation, arguments)
-    try:
-        value = make()
-    except BaseException as error:
-        here.failed(call, error)
-        raise
-    here.returned(call, value, hold() if hold is not None and value is True else None)
-    return value
-
-
 def recorded(here: ThisProcess, proxy: Shared, name: str) -> Shared:
     """Records an object of a user's class, all of whose calls go through `_shared_call`."""
 
-    def call(self: Shared, method: Method, values: list[Any], seconds: float | None = None) -> Any:
-        answers: list[Any] = []
-
-        def make() -> Any:
-            answers.append(cls._shared_call(self, method, values, seconds))
-            return None if answers[0] is self else answers[0]
-
+    def shared_call(self: Shared, method: Method, values: list[Any], seconds: float | None = None) -> Any:
+        make = functools.partial(cls._shared_call, self, method, values, seconds)
         if method.name in UNSEEN:
-            make()
-        else:
-            record(here, name, method.name, tuple(values), make)
-        return answers[0]
+            return make()
+        call, answer = here.run(name, method.name, tuple(values), make)
+        here.returned(call, None if answer is self else answer)
+        return answer
 
     cls = type(proxy)
-    proxy.__class__ = type(cls.__name__, (cls,), {"__slots__": (), "_shared_call": call})
+    proxy.__class__ = type(cls.__name__, (cls,), {"__slots__": (), "_shared_call": shared_call})
     return proxy
 
 
@@ -284,18 +257,18 @@ class ThisProcess:
         self._proxies.append((name, proxy))
         return Watched(self, proxy, name)
 
-    def lock_of(self, name: str) -> str:
-        """A Condition's lock; else the object itself."""
-        kind, arguments = self.history.objects[name]
-        return str(arguments[0]) if kind == "Condition" else name
-
-    def begin(self, target: str, operation: str, arguments: tuple[Any, ...]) -> Call:
-        """The calling thread makes a call."""
+    def run(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> tuple[Call, Any]:
+        """Makes a call, and records its beginning and any exception. The caller records the result, by `returned`."""
         self._see()
         thread = str(runtime.thread_token())
-        return self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
+        call = self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
+        try:
+            return call, make()
+        except BaseException as error:
+            self.failed(call, error)
+            raise
 
-    def returned(self, call: Call, value: Any, hold: Hold | None) -> None:
+    def returned(self, call: Call, value: Any, hold: Hold | None = None) -> None:
         """It came back, with that hold if it was an acquire of ours."""
         self._see()
         if value is False and self._is_without_verdict(call):

@@ -14,5 +14,5 @@ __all__ = ["MODELS", "Model"]
 
 MODELS: Final[dict[str, type[Model]]] = {
     **{name: getattr(import_module(f"{__name__}.{kind.model}"), name) for name, kind in KINDS.items() if kind.model},
-    Replicated.kind: Replicated,
+    "Object": Replicated,
 }

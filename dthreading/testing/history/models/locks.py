@@ -12,16 +12,12 @@ they came.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import NamedTuple
 
-from dthreading.testing.history.models.model import WHOLE, Answers, Calls, Model, ranked
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, ranked
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Lock", "RLock"]
-
-PARK: Final = "frees the lock"
-LEAVE: Final = "stops waiting to be notified"
-RETAKE: Final = "takes the lock again"
 
 
 class Hold(NamedTuple):
@@ -60,12 +56,10 @@ class LockState(NamedTuple):
 class Lock(Model):
     """`threading.Lock`: whoever releases it need not be who acquired it."""
 
-    kind: ClassVar[str] = "Lock"
-
     def initial(self) -> LockState:
         return LockState(None, 0, (), frozenset(), frozenset())
 
-    def owns(self, state: LockState, call: Call) -> bool:  # noqa: ARG002 - of an RLock
+    def owns(self, state: LockState, call: Call) -> bool:
         """What "owned" means to a condition: of a Lock, held by anybody."""
         return state.hold is not None
 
@@ -73,8 +67,8 @@ class Lock(Model):
 
     def do_acquire(self, state: LockState, call: Call) -> Answers:
         if state.hold is None:
-            yield from self._granted(state, call, 1)
-        elif may_fail(call):
+            yield from self._granted(state, call)
+        elif acquire_may_fail(call):
             yield False, state
 
     def do_release(self, state: LockState, call: Call) -> Answers:
@@ -86,17 +80,14 @@ class Lock(Model):
         if named is None or hold.fence is None or named == hold.fence:
             yield None, state._replace(hold=None)
 
-    def do_locked(self, state: LockState, call: Call) -> Answers:  # noqa: ARG002
+    def do_locked(self, state: LockState, call: Call) -> Answers:
         yield state.hold is not None, state
 
-    def _granted(self, state: LockState, call: Call, depth: int) -> Answers:
-        answer: Any = True
-        fence: int | None = None
-        if call.outcome is Outcome.RETURNED and type(call.value) is int:
-            answer = fence = int(call.value)
-            if fence <= state.fence:
-                return
-        yield answer, state._replace(hold=self._hold(call, depth, fence), fence=fence or state.fence)
+    def _granted(self, state: LockState, call: Call) -> Answers:
+        if call.fence is None:
+            yield True, state._replace(hold=self._hold(call, 1, None))
+        elif call.fence > state.fence:
+            yield call.fence, state._replace(hold=self._hold(call, 1, call.fence), fence=call.fence)
 
     def _hold(self, call: Call, depth: int, fence: int | None) -> Hold:
         # Who holds a Lock matters only if that one's session ends; fewer states are sooner searched.
@@ -106,38 +97,27 @@ class Lock(Model):
 
     def parts(self, call: Call) -> tuple[str, ...]:
         if call.operation != "wait" or call.outcome is Outcome.RAISED:
-            return (WHOLE,)
-        if call.outcome is Outcome.RETURNED:
-            return (PARK, RETAKE) if call.value else (PARK, LEAVE, RETAKE)
-        return (PARK, RETAKE) if call.argument(0, None) is None else (PARK, LEAVE, RETAKE)
-
-    def answers(self, state: LockState, call: Call, part: str) -> Answers:
-        match part:
-            case "frees the lock":
-                return self._park(state, call)
-            case "stops waiting to be notified":
-                return self._leave(state, call)
-            case "takes the lock again":
-                return self._retake(state, call)
-        return super().answers(state, call, part)
+            return super().parts(call)
+        may_time_out = not call.value if call.outcome is Outcome.RETURNED else call.argument(0, None) is not None
+        return ("park", "time_out", "reacquire") if may_time_out else ("park", "reacquire")
 
     def do_wait(self, state: LockState, call: Call) -> Answers:
         """It raised."""
         if not self.owns(state, call):
             yield Error("RuntimeError"), state
 
-    def _park(self, state: LockState, call: Call) -> Answers:
+    def do_park(self, state: LockState, call: Call) -> Answers:
         if self.owns(state, call) and state.hold is not None:
             waiting = Waiting(call.object, call.number, call.session, state.hold.depth, notified=False)
             yield call.value, state._replace(hold=None, line=(*state.line, waiting))
 
-    def _leave(self, state: LockState, call: Call) -> Answers:
+    def do_time_out(self, state: LockState, call: Call) -> Answers:
         for waiting in state.line:
             if waiting.number == call.number:
                 line = tuple([other for other in state.line if other is not waiting])
                 yield call.value, state._replace(line=line, coming=state.coming | {waiting})
 
-    def _retake(self, state: LockState, call: Call) -> Answers:
+    def do_reacquire(self, state: LockState, call: Call) -> Answers:
         if state.hold is not None:
             return
         for waiting in state.coming:
@@ -149,14 +129,14 @@ class Lock(Model):
                 yield waiting.notified, state._replace(hold=hold, coming=state.coming - {waiting}, woken=woken)
 
     def do_notify(self, state: LockState, call: Call) -> Answers:
-        if self.owns(state, call):
-            yield None, notify(state, call.object, max(0, call.argument(0, 1)))
-        else:
-            yield Error("RuntimeError"), state
+        return self._notify(state, call, max(0, call.argument(0, 1)))
 
     def do_notify_all(self, state: LockState, call: Call) -> Answers:
+        return self._notify(state, call, len(state.line))
+
+    def _notify(self, state: LockState, call: Call, n: int) -> Answers:
         if self.owns(state, call):
-            yield None, notify(state, call.object, len(state.line))
+            yield None, notify(state, call.object, n)
         else:
             yield Error("RuntimeError"), state
 
@@ -198,16 +178,14 @@ class Lock(Model):
         super().prepare(calls)
         self._unheard = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:
+    def estimates(self, calls: Calls) -> Estimates:
         """Fences tell the order of the grants."""
-        fenced = [call for call in calls if call.operation == "acquire" and fence_of(call) is not None]
-        return ranked(sorted(fenced, key=lambda call: (fence_of(call) or 0, call.called)))
+        fenced = [call for call in calls if call.fence is not None]
+        return ranked(sorted(fenced, key=lambda call: (call.fence or 0, call.called)))
 
 
 class RLock(Lock):
     """`threading.RLock`: whoever has it may take it again, and nobody else may release it."""
-
-    kind: ClassVar[str] = "RLock"
 
     def owns(self, state: LockState, call: Call) -> bool:
         return state.hold is not None and (state.hold.session, state.hold.thread) == (call.session, call.thread)
@@ -215,15 +193,12 @@ class RLock(Lock):
     def do_acquire(self, state: LockState, call: Call) -> Answers:
         hold = state.hold
         if hold is None:
-            yield from self._granted(state, call, 1)
+            yield from self._granted(state, call)
         elif self.owns(state, call):
-            answer: Any = True
-            if call.outcome is Outcome.RETURNED and type(call.value) is int:
-                if hold.fence is not None and hold.fence != call.value:
-                    return
-                answer = call.value
-            yield answer, state._replace(hold=hold._replace(depth=hold.depth + 1))
-        elif may_fail(call):
+            if call.fence is None or hold.fence in {None, call.fence}:
+                answer = True if call.fence is None else call.fence
+                yield answer, state._replace(hold=hold._replace(depth=hold.depth + 1))
+        elif acquire_may_fail(call):
             yield False, state
 
     def do_release(self, state: LockState, call: Call) -> Answers:
@@ -251,11 +226,6 @@ def notify(state: LockState, condition: str, n: int) -> LockState:
     return state._replace(line=line, coming=state.coming | {one._replace(notified=True) for one in chosen})
 
 
-def may_fail(call: Call) -> bool:
+def acquire_may_fail(call: Call) -> bool:
     """Whether this acquire may say False: it may not wait, or not for ever."""
     return not call.argument(0, True) or call.argument(1, -1) not in {-1, None}
-
-
-def fence_of(call: Call) -> int | None:
-    """The fence that an acquire was granted, where it was recorded."""
-    return call.value if call.outcome is Outcome.RETURNED and type(call.value) is int else None

@@ -12,30 +12,27 @@ which take effect one after the other.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
-__all__ = ["WHOLE", "Answers", "Calls", "Model", "State", "ranked"]
+__all__ = ["Answers", "Calls", "Estimates", "Model", "State", "may_fail", "ranked"]
 
 State: TypeAlias = Any
 """Hashable."""
 
 Answers: TypeAlias = Iterable[tuple[Any, State]]
 Calls: TypeAlias = Sequence[Call]
-
-WHOLE: Final = ""
-"""The part of a call that has one part."""
+Estimates: TypeAlias = dict[int, tuple[float, float]]
+"""By call number: the position before which it probably took effect, and its rank among calls with that position."""
 
 
 class Model:
     """One object. Its methods named like operations, with `do_` before, list (answer, next state)."""
 
-    kind: ClassVar[str]
-
-    def __init__(self, *arguments: Any) -> None:
-        self.arguments = arguments
+    def __init__(self, *_: Any) -> None:
         self.ending: frozenset[str] = frozenset()
         """The sessions that end in the history at hand: of the others nothing needs to be remembered."""
         self._process_of: dict[str, str] = {}
@@ -58,15 +55,15 @@ class Model:
         """The state that the object begins in."""
         raise NotImplementedError
 
-    def parts(self, call: Call) -> tuple[str, ...]:  # noqa: ARG002 - of a model whose calls have parts
+    def parts(self, call: Call) -> tuple[str, ...]:
         """The moments of that call, in order."""
-        return (WHOLE,)
+        return (call.operation,)
 
-    def answers(self, state: State, call: Call, part: str) -> Answers:  # noqa: ARG002 - as `parts`
+    def answers(self, state: State, call: Call, part: str) -> Answers:
         """What that part of the call may answer in that state."""
-        does: Callable[[State, Call], Answers] | None = getattr(self, f"do_{call.operation}", None)
+        does: Callable[[State, Call], Answers] | None = getattr(self, f"do_{part}", None)
         if does is None:
-            raise AssertionError(f"the model of a {self.kind} knows no operation {call.operation!r}")
+            raise AssertionError(f"the model of a {type(self).__name__} knows no operation {call.operation!r}")
         return does(state, call)
 
     def steps(self, state: State, call: Call, part: str) -> Iterator[State]:
@@ -80,11 +77,11 @@ class Model:
                 if call.allows(answer):
                     yield following
 
-    def ended(self, state: State, session: str) -> Iterable[State]:  # noqa: ARG002 - of a model that has holders
+    def ended(self, state: State, session: str) -> Iterable[State]:
         """The session ends: what it held passes on."""
         return (state,)
 
-    def undone(self, state: State, call: Call) -> Iterable[State]:  # noqa: ARG002 - as `ended`
+    def undone(self, state: State, call: Call) -> Iterable[State]:
         """What a call that was given up was granted after all is taken back."""
         return (state,)
 
@@ -92,12 +89,12 @@ class Model:
         """Of a call that nobody knows the outcome of: what it has in common with others that would do the very same, so
         that only the first of them needs to be tried. None: it is like no other.
         """
-        if call.operation in {SESSION_ENDED, UNDO} or self.parts(call) != (WHOLE,):
+        if call.operation in {SESSION_ENDED, UNDO} or len(self.parts(call)) > 1:
             return None
         owner = call.session if call.session in self.ending else ""
         return (call.operation, call.outcome, owner, freeze(call.arguments))
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:  # noqa: ARG002 - of a model that can tell
+    def estimates(self, calls: Calls) -> Estimates:
         """For some calls, by number: before which position they probably took effect, and in which order among equals.
 
         Only a help to find an order soon: what it says may be wrong.
@@ -105,12 +102,17 @@ class Model:
         return {}
 
 
-def ranked(calls: Iterable[Call]) -> dict[int, tuple[int, int]]:
+def may_fail(call: Call, position: int = 0) -> bool:
+    """Whether the call may give up. Its arguments `block` and `timeout` begin at `position`."""
+    return not call.argument(position, True) or call.argument(position + 1, None) is not None
+
+
+def ranked(calls: Iterable[Call]) -> Estimates:
     """Estimates for calls that must have taken effect in the order in which they stand here."""
-    estimates = {}
-    least: float = float("inf")
+    estimates: Estimates = {}
+    least = math.inf
     for rank, call in reversed(list(enumerate(calls))):
-        least = min(least, float("inf") if call.returned is None else call.returned)
-        if least != float("inf"):
-            estimates[call.number] = (int(least), rank)
+        least = min(least, call.end)
+        if least != math.inf:
+            estimates[call.number] = (least, rank)
     return estimates

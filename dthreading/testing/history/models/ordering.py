@@ -9,8 +9,9 @@ It decides what is tried first, never what is found right.
 from __future__ import annotations
 
 import heapq
+import math
 from collections import defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dthreading.testing.history.recorded import Call
@@ -29,18 +30,12 @@ class _Journey(NamedTuple):
     def got(self) -> tuple[float, float]:
         """From when to when it was taken; late and for ever if nobody is known to have."""
         if self.get is None:
-            return float("inf"), float("inf")
-        return self.get.called, end_of(self.get)
+            return math.inf, math.inf
+        return self.get.called, self.get.end
 
 
-def end_of(call: Call) -> float:
-    """The position where the call came back."""
-    return float("inf") if call.returned is None else call.returned
-
-
-def order_of_items(calls: Iterable[Call], items: dict[int, Any], got: dict[int, Any]) -> tuple[list[Call], list[Call]]:
+def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, Any]) -> tuple[list[Call], list[Call]]:
     """The puts in the order of their items, and the gets that took them, likewise."""
-    calls = list(calls)
     takers: defaultdict[Any, deque[Call]] = defaultdict(deque)
     for call in calls:
         if call.number in got:
@@ -57,7 +52,7 @@ def order_of_items(calls: Iterable[Call], items: dict[int, Any], got: dict[int, 
 def _sort(journeys: list[_Journey]) -> list[_Journey]:
     """One after the other: the next is one that nothing left over surely precedes, neither at the put nor the get."""
     remaining = dict(enumerate(journeys))
-    first_put = [(end_of(journey.put), index) for index, journey in remaining.items()]
+    first_put = [(journey.put.end, index) for index, journey in remaining.items()]
     first_got = [(journey.got[1], index) for index, journey in remaining.items()]
     heapq.heapify(first_put)
     heapq.heapify(first_got)

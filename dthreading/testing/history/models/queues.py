@@ -17,17 +17,14 @@ from bisect import insort
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import product
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
-from dthreading.testing.history.models.model import WHOLE, Answers, Calls, Model, ranked
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
 from dthreading.testing.history.models.priority_order import NoPriorityError, priority
 from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
-
-STAND: Final = "waits for the tasks"
-HEAR: Final = "hears that tasks are lost"
 
 
 class TakenItem(NamedTuple):
@@ -59,19 +56,17 @@ class Stock(NamedTuple):
 class SimpleQueue(Model):
     """`queue.SimpleQueue`."""
 
-    kind: ClassVar[str] = "SimpleQueue"
     counts_tasks: ClassVar[bool] = False
     runs_are_alike: ClassVar[bool] = True
     """Whether what comes back together stands together, so that it makes no difference which of several does."""
 
-    def initial(self) -> Stock:
-        maxsize = self.arguments[0] if self.arguments else 0
-        return Stock((), maxsize, 0, False, False, (), frozenset(), frozenset())
+    def __init__(self, maxsize: int = 0, redeliver: bool = False, *_: Any) -> None:
+        super().__init__()
+        self.maxsize = maxsize
+        self.redelivers = bool(redeliver)
 
-    @property
-    def redelivers(self) -> bool:
-        """Whether tasks that were not done come back."""
-        return len(self.arguments) > 1 and bool(self.arguments[1])
+    def initial(self) -> Stock:
+        return Stock((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
@@ -107,7 +102,7 @@ class SimpleQueue(Model):
                 yield call.value, following
         elif state.is_shutdown:
             yield Error("ShutDown"), state
-        elif may_fail(call, 0):
+        elif may_fail(call):
             yield Error("Empty"), state
 
     def _with(self, state: Stock, call: Call) -> Stock:
@@ -125,10 +120,10 @@ class SimpleQueue(Model):
 
     # --- reads
 
-    def do_qsize(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_qsize(self, state: Stock, call: Call) -> Answers:
         yield len(state.items), state
 
-    def do_empty(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_empty(self, state: Stock, call: Call) -> Answers:
         yield not state.items, state
 
     # --- sessions
@@ -136,22 +131,23 @@ class SimpleQueue(Model):
     def ended(self, state: Stock, session: str) -> Iterator[Stock]:
         own = [taken for taken in state.taken if taken.session == session]
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken.session != session]))
-        must = [self.redelivers or taken.number in self._unheard for taken in own]
-        for back in self._what_comes_back(own, must):
+        for back in self._what_comes_back(own):
             yield self._give_back(rest, back, len(own) - len(back))
 
-    def _what_comes_back(self, own: list[TakenItem], must: list[bool]) -> Iterator[list[TakenItem]]:
+    def _what_comes_back(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
         """Each way in which some of it may, those that were seen again first.
 
         What nobody was seen to get again is like its neighbours: of each run of such items only the number counts.
         """
         runs: list[list[list[TakenItem]]] = []
-        for taken, comes in zip(own, must, strict=True):
-            if comes or taken.arrived:
-                runs.append([[taken]] if comes else [[]])
-            elif taken.number in self._seen_again or not self.runs_are_alike:
-                runs.append([[taken], []] if taken.number in self._seen_again else [[], [taken]])
-            elif runs and len(runs[-1]) > 1 and not runs[-1][0]:
+        for taken in own:
+            if self.redelivers or taken.number in self._unheard:
+                runs.append([[taken]])
+            elif taken.arrived:
+                runs.append([[]])
+            elif taken.number in self._seen_again:
+                runs.append([[taken], []])
+            elif self.runs_are_alike and runs and len(runs[-1]) > 1 and not runs[-1][0]:
                 runs[-1].append([*runs[-1][-1], taken])
             else:
                 runs.append([[], [taken]])
@@ -177,7 +173,7 @@ class SimpleQueue(Model):
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken not in own]))
         return (self._give_back(rest, own, 0),)
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:
+    def estimates(self, calls: Calls) -> Estimates:
         """First in, first out: the items' order can mostly be told from all puts and gets together."""
         puts, gets = order_of_items(calls, self._items, self._got)
         return ranked(puts) | ranked(gets)
@@ -186,7 +182,6 @@ class SimpleQueue(Model):
 class Queue(SimpleQueue):
     """`queue.Queue(maxsize, redeliver)`."""
 
-    kind: ClassVar[str] = "Queue"
     counts_tasks: ClassVar[bool] = True
 
     def do_task_done(self, state: Stock, call: Call) -> Answers:
@@ -206,34 +201,33 @@ class Queue(SimpleQueue):
 
     def parts(self, call: Call) -> tuple[str, ...]:
         lost = call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost"
-        return (STAND, HEAR) if lost else (WHOLE,)
+        return ("begin_join", "fail_join") if lost else super().parts(call)
 
-    def answers(self, state: Stock, call: Call, part: str) -> Answers:
-        if part == STAND:
-            if not state.unfinished:
-                return ()
-            return ((Error("TasksLost"), state._replace(joiners=state.joiners | {call.number})),)
-        if part == HEAR:
-            return ((Error("TasksLost"), state),) if call.number in state.told else ()
-        return super().answers(state, call, part)
+    def do_begin_join(self, state: Stock, call: Call) -> Answers:
+        if state.unfinished:
+            yield Error("TasksLost"), state._replace(joiners=state.joiners | {call.number})
 
-    def do_join(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_fail_join(self, state: Stock, call: Call) -> Answers:
+        if call.number in state.told:
+            yield Error("TasksLost"), state
+
+    def do_join(self, state: Stock, call: Call) -> Answers:
         if not state.unfinished:
             yield None, state
 
-    def do_full(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_full(self, state: Stock, call: Call) -> Answers:
         yield is_full(state), state
 
-    def do_unfinished_tasks(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_unfinished_tasks(self, state: Stock, call: Call) -> Answers:
         yield state.unfinished, state
 
-    def do_maxsize(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_maxsize(self, state: Stock, call: Call) -> Answers:
         yield state.maxsize, state
 
     def do_set_maxsize(self, state: Stock, call: Call) -> Answers:
         yield None, state._replace(maxsize=call.argument(0, 0))
 
-    def do_is_shutdown(self, state: Stock, call: Call) -> Answers:  # noqa: ARG002
+    def do_is_shutdown(self, state: Stock, call: Call) -> Answers:
         yield state.is_shutdown, state
 
     def do_shutdown(self, state: Stock, call: Call) -> Answers:
@@ -247,22 +241,19 @@ class Queue(SimpleQueue):
 class LifoQueue(Queue):
     """`queue.LifoQueue(maxsize, redeliver)`: its head is its top."""
 
-    kind: ClassVar[str] = "LifoQueue"
-
     def _without(self, state: Stock) -> tuple[Any, Stock]:
         return state.items[-1], state._replace(items=state.items[:-1])
 
     def _with_again(self, state: Stock, entries: list[Any]) -> Stock:
         return state._replace(items=(*state.items, *reversed(entries)))
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:  # noqa: ARG002 - nothing tells
+    def estimates(self, calls: Calls) -> Estimates:
         return {}
 
 
 class PriorityQueue(Queue):
     """`queue.PriorityQueue(maxsize, redeliver)`: the smallest first, and of equal ones the first that came."""
 
-    kind: ClassVar[str] = "PriorityQueue"
     runs_are_alike: ClassVar[bool] = False
 
     def prepare(self, calls: Calls) -> None:
@@ -303,7 +294,7 @@ class PriorityQueue(Queue):
     def _item(self, entry: Any) -> Any:
         return entry[2]
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:  # noqa: ARG002 - nothing tells
+    def estimates(self, calls: Calls) -> Estimates:
         return {}
 
 
@@ -320,8 +311,3 @@ def _insert(state: Stock, entry: tuple[Any, int, Any]) -> Stock:
 def is_full(state: Stock) -> bool:
     """Whether as many items as may be are in it."""
     return 0 < state.maxsize <= len(state.items)
-
-
-def may_fail(call: Call, position: int) -> bool:
-    """Whether this put or get may say Full or Empty: it may not wait, or not for ever."""
-    return not call.argument(position, True) or call.argument(position + 1, None) is not None

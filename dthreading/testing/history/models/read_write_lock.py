@@ -8,10 +8,10 @@ fence of the grant; release(writes); locked(writes).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
-from dthreading.testing.history.models.locks import fence_of, may_fail
-from dthreading.testing.history.models.model import Answers, Calls, Model, ranked
+from dthreading.testing.history.models.locks import acquire_may_fail
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, ranked
 from dthreading.testing.history.recorded import Call, Error
 
 __all__ = ["ReadWriteLock"]
@@ -39,19 +39,17 @@ class Held(NamedTuple):
 class ReadWriteLock(Model):
     """`dthreading.ReadWriteLock`: while a thread writes no other is inside."""
 
-    kind: ClassVar[str] = "ReadWriteLock"
-
     def initial(self) -> Held:
         return Held((), 0)
 
     def do_acquire(self, state: Held, call: Call) -> Answers:
-        asked, fence = Level(call.session, call.thread, call.arguments[2]), fence_of(call)
+        asked, fence = Level(call.session, call.thread, call.arguments[2]), call.fence
         others = [level for level in state.levels if level[:2] != asked[:2]]
         own = {level.writes for level in state.levels if level[:2] == asked[:2] and not level.unheard}
         if asked.writes and own == {False}:
             yield Error("RuntimeError"), state
             return
-        if state.levels and not own and may_fail(call):
+        if state.levels and not own and acquire_may_fail(call):
             yield False, state  # also a reader among readers: a writer may wait ahead of it
         if any(asked.writes or level.writes for level in others):
             return
@@ -79,7 +77,7 @@ class ReadWriteLock(Model):
     def kin(self, call: Call) -> None:
         """None is like another: each level is its thread's."""
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:
+    def estimates(self, calls: Calls) -> Estimates:
         """Fences tell the order of the grants, each at the first call that names it."""
-        granted = {fence: call for call in reversed(calls) if (fence := fence_of(call)) is not None}
+        granted = {call.fence: call for call in reversed(calls) if call.fence is not None}
         return ranked(granted[fence] for fence in sorted(granted))

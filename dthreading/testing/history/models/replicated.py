@@ -6,9 +6,9 @@ Each call is atomic, and a waiting call goes on when its guard holds. `@at` meth
 
 from __future__ import annotations
 
-import importlib
 import pickle
-from typing import Any, ClassVar, Final
+import pkgutil
+from typing import Any, Final
 
 from dthreading.testing.history.models.model import Answers, Model
 from dthreading.testing.history.recorded import Call, Error
@@ -44,16 +44,10 @@ def plain_class(shared: Any) -> type:
 class Replicated(Model):
     """See above. Its arguments are the name of the class, and what that was called with."""
 
-    kind: ClassVar[str] = "Object"
-
     def __init__(self, name: str, given: Any = (), named: Any = ()) -> None:
-        super().__init__(name, given, named)
+        super().__init__()
         if name not in CLASSES:
-            module, _, qualified = name.partition(":")
-            found: Any = importlib.import_module(module)
-            for part in qualified.split("."):
-                found = getattr(found, part)
-            CLASSES[name] = plain_class(found)
+            CLASSES[name] = plain_class(pkgutil.resolve_name(name))
         self._cls = CLASSES[name]
         self._begin = self._cls(*given, **dict(named))
         self._left = marked(self._cls, "left")
@@ -61,7 +55,7 @@ class Replicated(Model):
     def initial(self) -> bytes:
         return _frozen(self._begin)
 
-    def answers(self, state: bytes, call: Call, part: str) -> Answers:  # noqa: ARG002 - all at one moment
+    def answers(self, state: bytes, call: Call, part: str) -> Answers:
         me = self._thawed(state)
         function = getattr(type(me), call.operation)
         marks.present.caller = call.session

@@ -8,10 +8,11 @@ wait(timeout), abort(), reset(), n_waiting(), broken(), parties().
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, NamedTuple
 
-from dthreading.testing.history.models.model import Answers, Calls, Model
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
@@ -30,15 +31,17 @@ class Permits(NamedTuple):
 class Semaphore(Model):
     """`threading.Semaphore(value)`. A session's permits return at its end, unless the semaphore counts things."""
 
-    kind: ClassVar[str] = "Semaphore"
+    def __init__(self, value: int = 1, *_: Any) -> None:
+        super().__init__()
+        self.value = value
 
     def initial(self) -> Permits:
-        return Permits(self.arguments[0] if self.arguments else 1, (), is_counter=False)
+        return Permits(self.value, (), is_counter=False)
 
     def do_acquire(self, state: Permits, call: Call) -> Answers:
         if state.free:
             yield True, self._taken(state._replace(free=state.free - 1), call.session, 1)
-        elif not call.argument(0, True) or call.argument(1, None) is not None:
+        elif may_fail(call):
             yield False, state
 
     def do_release(self, state: Permits, call: Call) -> Answers:
@@ -50,10 +53,10 @@ class Semaphore(Model):
             for session in self.givers(call, [session for session in taken if taken[session] >= n]):
                 yield None, self._taken(state._replace(free=state.free + n), session, -n)
 
-    def do_value(self, state: Permits, call: Call) -> Answers:  # noqa: ARG002
+    def do_value(self, state: Permits, call: Call) -> Answers:
         yield state.free, state
 
-    def _is_too_much(self, state: Permits, n: int) -> bool:  # noqa: ARG002 - of a BoundedSemaphore
+    def _is_too_much(self, state: Permits, n: int) -> bool:
         return n < 1
 
     def _taken(self, state: Permits, session: str, n: int) -> Permits:
@@ -71,7 +74,7 @@ class Semaphore(Model):
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
-        if state.is_counter and state.free == self.initial().free:
+        if state.is_counter and state.free == self.value:
             # As it was at first, and perhaps used by nobody else: then whoever comes next makes it anew.
             yield self.initial()
 
@@ -84,27 +87,23 @@ class Semaphore(Model):
 class BoundedSemaphore(Semaphore):
     """`threading.BoundedSemaphore(value)`."""
 
-    kind: ClassVar[str] = "BoundedSemaphore"
-
     def _is_too_much(self, state: Permits, n: int) -> bool:
-        return n < 1 or state.free + n > self.initial().free
+        return n < 1 or state.free + n > self.value
 
 
 class Event(Model):
     """`threading.Event`. A wait ends well if the flag was up at some moment while it lasted."""
 
-    kind: ClassVar[str] = "Event"
-
     def initial(self) -> bool:
         return False
 
-    def do_set(self, state: bool, call: Call) -> Answers:  # noqa: ARG002
+    def do_set(self, state: bool, call: Call) -> Answers:
         yield None, True
 
-    def do_clear(self, state: bool, call: Call) -> Answers:  # noqa: ARG002
+    def do_clear(self, state: bool, call: Call) -> Answers:
         yield None, False
 
-    def do_is_set(self, state: bool, call: Call) -> Answers:  # noqa: ARG002
+    def do_is_set(self, state: bool, call: Call) -> Answers:
         yield state, state
 
     def do_wait(self, state: bool, call: Call) -> Answers:
@@ -126,10 +125,6 @@ class Round(NamedTuple):
     broken: bool
 
 
-ARRIVE: Final = "comes"
-GO: Final = "goes on"
-
-
 class Barrier(Model):
     """`threading.Barrier(parties, has_action, timeout)`: indices 0 to parties - 1 in the order they came, once each.
 
@@ -137,20 +132,14 @@ class Barrier(Model):
     raised anything but BrokenBarrierError ran it.
     """
 
-    kind: ClassVar[str] = "Barrier"
+    def __init__(self, parties: int, has_action: bool = False, timeout: float | None = None, *_: Any) -> None:
+        super().__init__()
+        self.parties = int(parties)
+        self.has_action = has_action
+        self.timeout = timeout
 
     def initial(self) -> Round:
         return Round((), frozenset(), frozenset(), broken=False)
-
-    @property
-    def parties_wanted(self) -> int:
-        """How many must come."""
-        return int(self.arguments[0])
-
-    @property
-    def has_action(self) -> bool:
-        """Whether somebody brought an action."""
-        return len(self.arguments) > 1 and bool(self.arguments[1])
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
@@ -158,30 +147,19 @@ class Barrier(Model):
         self._awaited = frozenset(call.number for call in calls if call.outcome is not Outcome.UNKNOWN)
 
     def parts(self, call: Call) -> tuple[str, ...]:
-        return (ARRIVE, GO) if call.operation == "wait" else ("",)
+        return ("arrive", "depart") if call.operation == "wait" else super().parts(call)
 
-    def answers(self, state: Round, call: Call, part: str) -> Answers:
-        if part == ARRIVE:
-            # Whatever it answers in the end, its coming answers nothing that anybody sees.
-            return ((self._seen(call), following) for following in self._arrive(state, call))
-        if part == GO:
-            return self._go(state, call)
-        return super().answers(state, call, part)
-
-    def _seen(self, call: Call) -> Any:
-        return Error(call.value) if call.outcome is Outcome.RAISED else call.value
-
-    def _arrive(self, state: Round, call: Call) -> Iterator[Round]:
+    def do_arrive(self, state: Round, call: Call) -> Answers:
+        seen = Error(call.value) if call.outcome is Outcome.RAISED else call.value  # only `do_depart` judges it
         for one in self._resolved(state):
             if one.broken:
                 if call.outcome is not Outcome.RETURNED:
-                    yield one._replace(failed=one.failed | {call.number})
+                    yield seen, one._replace(failed=one.failed | {call.number})
             elif call.outcome is not Outcome.RETURNED or call.value == len(one.arrived):
-                full = one._replace(arrived=(*one.arrived, (call.number, call.session)))
-                is_full = len(full.arrived) == self.parties_wanted
-                yield self._let_through(full) if is_full and not self.has_action else full
+                joined = one._replace(arrived=(*one.arrived, (call.number, call.session)))
+                yield seen, self._let_through(joined) if self._is_full(joined) and not self.has_action else joined
 
-    def _go(self, state: Round, call: Call) -> Answers:
+    def do_depart(self, state: Round, call: Call) -> Answers:
         if call.outcome is Outcome.RAISED and call.value != "BrokenBarrierError":
             if self._is_full(state) and any(number == call.number for number, _ in state.arrived):
                 yield Error(call.value), self._break_up(state, call.number)
@@ -197,13 +175,12 @@ class Barrier(Model):
 
     def _may_break(self, call: Call) -> bool:
         """Whether this wait may have ended the round by its own end: its time ran out, or nobody knows."""
-        default = self.arguments[2] if len(self.arguments) > 2 else None
         if call.operation != "wait":
             return False
-        return call.outcome is Outcome.UNKNOWN or call.argument(0, None) is not None or default is not None
+        return call.outcome is Outcome.UNKNOWN or call.argument(0, None) is not None or self.timeout is not None
 
     def _is_full(self, state: Round) -> bool:
-        return len(state.arrived) == self.parties_wanted
+        return len(state.arrived) == self.parties
 
     def _resolved(self, state: Round) -> Iterator[Round]:
         """If the barrier is full, its action ends now: well, or, where nobody can tell, in failure."""
@@ -214,26 +191,26 @@ class Barrier(Model):
         if any(number not in self._certain for number, _ in state.arrived):
             yield self._break_up(state)
 
-    def do_abort(self, state: Round, call: Call) -> Answers:  # noqa: ARG002
+    def do_abort(self, state: Round, call: Call) -> Answers:
         for one in self._resolved(state):
             yield None, self._break_up(one)
 
-    def do_reset(self, state: Round, call: Call) -> Answers:  # noqa: ARG002
+    def do_reset(self, state: Round, call: Call) -> Answers:
         for one in self._resolved(state):
             yield None, self._break_up(one)._replace(broken=False)
 
-    def do_n_waiting(self, state: Round, call: Call) -> Answers:  # noqa: ARG002
+    def do_n_waiting(self, state: Round, call: Call) -> Answers:
         yield len(state.arrived), state
         if self._is_full(state):
             for one in self._resolved(state):
                 yield len(one.arrived), one
 
-    def do_broken(self, state: Round, call: Call) -> Answers:  # noqa: ARG002
+    def do_broken(self, state: Round, call: Call) -> Answers:
         for one in self._resolved(state):
             yield one.broken, one
 
-    def do_parties(self, state: Round, call: Call) -> Answers:  # noqa: ARG002
-        yield self.parties_wanted, state
+    def do_parties(self, state: Round, call: Call) -> Answers:
+        yield self.parties, state
 
     def ended(self, state: Round, session: str) -> Iterator[Round]:
         """Whoever waited there breaks it. (Of those who were let through nothing is left to tell.)"""
@@ -256,25 +233,25 @@ class Barrier(Model):
         told = [number for number, _ in state.arrived if number != but and number in self._awaited]
         return state._replace(arrived=(), failed=state.failed | frozenset(told), broken=True)
 
-    def estimates(self, calls: Calls) -> dict[int, tuple[int, int]]:
+    def estimates(self, calls: Calls) -> Estimates:
         """The n-th of each index were in one round, mostly; and who heard that it broke came before what broke it."""
-        rounds: dict[int, list[Call]] = {}
-        ends: list[int] = []
-        counts: dict[int, int] = {}
-        by_end = sorted((call for call in calls if call.returned is not None), key=lambda call: call.returned or 0)
+        rounds: defaultdict[int, list[Call]] = defaultdict(list)
+        ends: list[float] = []
+        counts: Counter[int] = Counter()
+        by_end = sorted((call for call in calls if call.returned is not None), key=lambda call: call.end)
         for call in by_end:
             if call.operation == "wait" and call.outcome is Outcome.RETURNED:
-                counts[call.value] = counts.get(call.value, 0) + 1
-                rounds.setdefault(counts[call.value], []).append(call)
+                counts[call.value] += 1
+                rounds[counts[call.value]].append(call)
             elif call.operation in {"abort", "reset"} or self._may_break(call):
-                ends.append(call.returned or 0)
-        estimates: dict[int, tuple[int, int]] = {}
+                ends.append(call.end)
+        estimates: Estimates = {}
         for together in rounds.values():
-            first = min(call.returned or 0 for call in together)
+            first = min(call.end for call in together)
             estimates |= {call.number: (first, int(call.value)) for call in together}
         for call in by_end:
             if call.outcome is Outcome.RAISED:
                 broke = bisect_right(ends, call.called)
-                end = ends[broke] if broke < len(ends) else call.returned or 0
-                estimates[call.number] = (min(end, call.returned or 0), -1)
+                end = ends[broke] if broke < len(ends) else call.end
+                estimates[call.number] = (min(end, call.end), -1)
         return estimates
