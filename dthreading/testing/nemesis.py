@@ -66,21 +66,17 @@ Strike: TypeAlias = Callable[[Any, random.Random], AbstractContextManager[str]]
 """Strikes when entered, says what it did, and mends that when left."""
 
 
-@contextmanager
-def _kill_leader(group: Group, luck: random.Random) -> Iterator[str]:
-    with _killed(group, _leading(group, luck)) as done:
-        yield done
+def _kill_leader(group: Group, luck: random.Random) -> AbstractContextManager[str]:
+    return _killed(group, _leader(group, luck))
 
 
-@contextmanager
-def _kill_random(group: Group, luck: random.Random) -> Iterator[str]:
-    with _killed(group, luck.choice(group.replicas)) as done:
-        yield done
+def _kill_random(group: Group, luck: random.Random) -> AbstractContextManager[str]:
+    return _killed(group, luck.choice(group.replicas))
 
 
 @contextmanager
 def _pause(group: Group, luck: random.Random) -> Iterator[str]:
-    victim = _leading(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
+    victim = _leader_or_random(group, luck)
     group.pause(victim)
     try:
         yield f"{victim.name} stands still"
@@ -90,7 +86,7 @@ def _pause(group: Group, luck: random.Random) -> Iterator[str]:
 
 @contextmanager
 def _partition_leader(group: Group, luck: random.Random) -> Iterator[str]:
-    victim = _leading(group, luck)
+    victim = _leader(group, luck)
     group.partition([[victim], [replica for replica in group.replicas if replica is not victim]])
     try:
         yield f"{victim.name}, the leader, is cut off from the others"
@@ -101,7 +97,7 @@ def _partition_leader(group: Group, luck: random.Random) -> Iterator[str]:
 @contextmanager
 def _one_way_cuts(group: Group, luck: random.Random) -> Iterator[str]:
     """Cuts the leader's outgoing links, or its incoming ones, or random ones."""
-    victim = _leading(group, luck)
+    victim = _leader(group, luck)
     others = [replica for replica in group.replicas if replica is not victim]
     shape = luck.randrange(3)
     if shape == 0:
@@ -122,7 +118,7 @@ def _one_way_cuts(group: Group, luck: random.Random) -> Iterator[str]:
 
 @contextmanager
 def _slow_disk(group: Any, luck: random.Random) -> Iterator[str]:
-    victim = _leading(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
+    victim = _leader_or_random(group, luck)
     seconds = luck.choice((0.005, 0.05, 0.5, 2.0))
     group.slow_disk(victim, seconds)
     try:
@@ -134,7 +130,7 @@ def _slow_disk(group: Any, luck: random.Random) -> Iterator[str]:
 @contextmanager
 def _replace_member(group: Any, luck: random.Random) -> Iterator[str]:
     """One is lost with its disk, and another begins anew at its address; or it gives its place to one elsewhere."""
-    victim = _leading(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
+    victim = _leader_or_random(group, luck)
     if luck.random() < 0.5:
         yield f"{victim.name} gives its place to {group.replace(victim).name}"
         return
@@ -159,9 +155,13 @@ NEMESES: Final[dict[str, Strike]] = {
 CUTS: Final = frozenset({"partition-leader", "one-way-cuts"})
 
 
-def _leading(group: Group, luck: random.Random) -> Any:
-    """The leader; while there is none, anybody."""
+def _leader(group: Group, luck: random.Random) -> Any:
+    """The leader; a random replica while there is none."""
     return group.leader() or luck.choice(group.replicas)
+
+
+def _leader_or_random(group: Group, luck: random.Random) -> Any:
+    return _leader(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
 
 
 @contextmanager

@@ -24,7 +24,7 @@ import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading.connection.thread_ids import thread_token
 from dthreading.primitives.holds import Holds
@@ -44,6 +44,24 @@ LOST_MAX: Final = 10
 
 class Outdated(PermissionError):
     """The write was refused: a later grant of the lock has been seen here."""
+
+
+class _Line(NamedTuple):
+    """One read or write, as it stands in the file. Earlier releases wrote the first four fields only."""
+
+    id: str
+    """PID.OBJECT.NUMBER, unique in the file."""
+    who: str
+    fence: int | None
+    written: list[Any]
+    """The new value; empty for a read."""
+    held: int | None = None
+    """The fence that the caller held, whether it passed it or not."""
+    at: float = 0.0
+
+    @property
+    def pid(self) -> int:
+        return int(self.id.partition(".")[0])
 
 
 @dataclass
@@ -66,9 +84,10 @@ class _State:
     reading: dict[int, bool] = field(default_factory=dict)
     """By process, whether the last thing that it did was to read."""
 
-    def take(self, line: str, who: str, fence: int | None, written: list[Any], held: int | None = None) -> bool:
-        """One line: whether it was let in. `held`: the fence that the caller had, whether it gave it or not."""
-        self.reading[int(line.partition(".")[0])] = not written
+    def take(self, line: _Line) -> bool:
+        """Applies one line. Returns whether it was accepted."""
+        _, who, fence, written, held, _ = line
+        self.reading[line.pid] = not written
         if fence is not None and fence < self.highest:
             self.refused += 1
             return False
@@ -163,21 +182,22 @@ class Resource:
     def events(self) -> Iterator[Event]:
         """All that was done to it."""
         state = _State(self._initial)
-        lines: list[list[Any]] = [[*json.loads(text), None, 0.0][:6] for text in self._whole_lines(0).splitlines()]
-        latest = 0.0
-        for number, (line, who, fence, written, held, began) in enumerate(lines):
+        lines = _parse(self._whole_lines(0))
+        at = 0.0
+        for line, following in itertools.pairwise([*lines, *lines[-1:]]):
             # A process that was paused between reading the clock and writing is dated just before the next line.
-            at = latest = began if began >= latest else max(latest, lines[min(number + 1, len(lines) - 1)][5])
+            at = line.at if line.at >= at else max(at, following.at)
             lost = len(state.lost)
-            let_in = state.take(line, who, fence, written, held)
-            process = f"process {line.partition('.')[0]}"
+            let_in = state.take(line)
+            process = f"process {line.pid}"
             if not let_in:
-                yield Event(at, process, f"is refused by {self.path.name}: fence {fence} after {state.highest}")
+                yield Event(at, process, f"is refused by {self.path.name}: fence {line.fence} after {state.highest}")
             elif lost < min(len(state.lost), LOST_MAX):
-                yield Event(at, process, f"LOST WRITE in {self.path.name}: {state.lost[-1].removeprefix(f'{who} ')}")
+                what = state.lost[-1].removeprefix(f"{line.who} ")
+                yield Event(at, process, f"LOST WRITE in {self.path.name}: {what}")
             else:
-                what = f"{'writes' if written else 'reads'} {self.path.name} = {state.value!r:.80}"
-                yield Event(at, process, what + (f", holding fence {held}" if held else ""), routine=True)
+                what = f"{'writes' if line.written else 'reads'} {self.path.name} = {state.value!r:.80}"
+                yield Event(at, process, what + (f", holding fence {line.held}" if line.held else ""), routine=True)
 
     @property
     def _me(self) -> str:
@@ -185,12 +205,11 @@ class Resource:
         return f"{os.getpid()}.{self._instance}"
 
     def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
-        line = f"{self._me}.{next(self._numbers)}"
         who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
-        said = [line, who, fence, written, fence or _fence_held(), time.monotonic()]
-        os.write(self._file, json.dumps(said).encode() + b"\n")
+        line = _Line(f"{self._me}.{next(self._numbers)}", who, fence, written, fence or _fence_held(), time.monotonic())
+        os.write(self._file, json.dumps(line).encode() + b"\n")
         self._catch_up()
-        let_in, value = self._answers.pop(line)
+        let_in, value = self._answers.pop(line.id)
         if not let_in:
             raise Outdated(f"{self.path.name}: grant {fence} is out of date, {value} was here")
         return value
@@ -201,11 +220,10 @@ class Resource:
             came = self._whole_lines(self._upto)
             self._upto += len(came)
             own = f"{self._me}."
-            for text in came.splitlines():
-                line, *said = json.loads(text)
-                let_in = self._state.take(line, *said[:4])
-                if line.startswith(own):
-                    self._answers[line] = let_in, self._state.value if let_in else self._state.highest
+            for line in _parse(came):
+                let_in = self._state.take(line)
+                if line.id.startswith(own):
+                    self._answers[line.id] = let_in, self._state.value if let_in else self._state.highest
 
     def _whole_lines(self, start: int) -> bytes:
         came = b""
@@ -217,6 +235,10 @@ class Resource:
 def in_use() -> list[Resource]:
     """Those that this process has, one for each file."""
     return list({one.path: one for one in list(_alive.values())}.values())
+
+
+def _parse(text: bytes) -> list[_Line]:
+    return [_Line(*json.loads(line)) for line in text.splitlines()]
 
 
 def _fence_held() -> int | None:

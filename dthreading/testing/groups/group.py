@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -109,7 +110,8 @@ class Group:
         self.replicas: list[Any] = []
         self._left: list[Site] = []
         """Where replicas were until others took their places."""
-        self._last_number = 0
+        self._numbers = itertools.count(1)
+        """A replica's number names its data directory, so none is given twice."""
         for _ in range(size):
             self._add()
         self._usual = [[replica.site for replica in self.replicas]]
@@ -156,8 +158,7 @@ class Group:
 
     def environment(self, **more: str) -> dict[str, str]:
         """What the environment of a client of this group has besides."""
-        here = {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": str(self.terms.secret_file)}
-        return {**here, **more}
+        return {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": str(self.terms.secret_file), **more}
 
     def ask(self, question: str, *about: object, timeout_s: float = ANSWER_S) -> list[tuple[Any, Any]]:
         """An operator's question to all that run: each that answers, with its answer."""
@@ -228,8 +229,7 @@ class Group:
         self.heal()
         for replica in self.replicas:
             set_delay(replica.data, 0)
-        if any(not replica.alive for replica in self.replicas):
-            self.start()
+        self.start()
         self.wait_until_ready()
 
     # --- what happens to replicas
@@ -291,7 +291,7 @@ class Group:
             raise NotHere("the only replica of a group is not replaced: start a group of 3")
         leaves = former.alive  # and may have done so before the newcomer is ready
         site = self._free_site() if leaves else former.site
-        newcomer = self._replica(self._next_number(), site, _addresses_of(others))
+        newcomer = self._replica(next(self._numbers), site, _addresses_of(others))
         newcomer.options = ("--replace", former.address)
         self.replicas[self.replicas.index(former)] = newcomer
         self.deeds.append(f"replace {former.name} by {newcomer.name}")
@@ -308,26 +308,30 @@ class Group:
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
         """Each write of that replica takes so much longer from now on; 0: as long as it takes."""
-        set_delay(self.find(replica).data, seconds)
-        self.deeds.append(f"slow the disk of {self.find(replica).name} by {seconds:g} s")
+        slowed = self.find(replica)
+        set_delay(slowed.data, seconds)
+        self.deeds.append(f"slow the disk of {slowed.name} by {seconds:g} s")
 
     # --- what happens to the links between them
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
         """Cuts the links between replicas of different sides. A replica that is on no side reaches all."""
-        raise self._no_links()
+        self.need_links()
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
         """Nothing gets from `source` to `target`; the other way is open."""
-        raise self._no_links()
+        self.need_links()
 
     def delay(self, seconds: float, jitter: float = 0.0, loss: float = 0.0) -> None:
         """Delays each packet between replicas by `seconds` plus up to `jitter`, and drops the fraction `loss`."""
-        raise self._no_links()
+        self.need_links()
 
     def need_links(self) -> None:
         """Raises NotHere, unless there are links to cut."""
-        raise self._no_links()
+        raise NotHere(
+            "these replicas share one machine, and there are no links between them to cut or slow: give each a machine"
+            " of its own, with pytest's --machines or dthreading.testing.machines"
+        )
 
     def heal(self) -> None:
         """Restores all links, and resumes paused replicas. Ended ones are not restarted."""
@@ -367,7 +371,7 @@ class Group:
             self._retire(replica)
         usual = self._usual[-1]
         self._left = [site for site in self._left if site not in usual]
-        self.replicas[:] = [self._replica(self._next_number(), site, "") for site in usual]
+        self.replicas[:] = [self._replica(next(self._numbers), site, "") for site in usual]
         self.terms.formed_with = self.address
         self.start()
         self.until(self._is_whole)
@@ -391,14 +395,9 @@ class Group:
         return Replica(self.terms, number, site, joins)
 
     def _add(self, joins: str = "") -> Any:
-        replica = self._replica(self._next_number(), self._free_site(), joins)
+        replica = self._replica(next(self._numbers), self._free_site(), joins)
         self.replicas.append(replica)
         return replica
-
-    def _next_number(self) -> int:
-        """It names a data directory, so none is given twice."""
-        self._last_number = max([self._last_number, *(replica.number for replica in self.replicas)]) + 1
-        return self._last_number
 
     def _free_site(self) -> Site:
         return self._left.pop() if self._left else self._site(f"r{len(self.replicas) + 1}")
@@ -418,12 +417,6 @@ class Group:
             replica.signal(number)
             replica.signal(signal.SIGCONT)
         return [replica.wait() for replica in chosen]
-
-    def _no_links(self) -> NotHere:
-        return NotHere(
-            "these replicas share one machine, and there are no links between them to cut or slow: give each a machine"
-            " of its own, with pytest's --machines or dthreading.testing.machines"
-        )
 
 
 def _addresses_of(replicas: Sequence[Any]) -> str:

@@ -9,12 +9,13 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
 from dthreading.testing.groups.reaper import Reaper
+from dthreading.testing.pipes import close_pipes
 from dthreading.wire.project_root import is_installed
 
 __all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "surroundings"]
@@ -37,27 +38,19 @@ def surroundings() -> dict[str, str]:
 
 
 class Site:
-    """Where a replica runs, and how one gets at it there."""
+    """Where a replica runs. The address, HOST:PORT, stays the same while the replica is down."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, address: str) -> None:
         self.name = name
-
-    @property
-    def address(self) -> str:
-        """What others know the replica by. It stays while that is down."""
-        raise NotImplementedError
+        self.address = address
 
     def listening(self) -> AbstractContextManager[socket.socket | None]:
         """The socket that the replica is to take; None: it makes its own, at the address."""
         return nullcontext()
 
-    def command(self, *words: str) -> list[str]:
-        """The command line that runs a program there."""
-        return list(words)
-
     def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Run it. The options are those of `subprocess.Popen`."""
-        return keeper.start(self.command(*words), **options)
+        return keeper.start(words, **options)
 
     def signal(self, process: subprocess.Popen[Any], number: int) -> None:
         """Send it a signal."""
@@ -73,20 +66,13 @@ class Loopback(Site):
     """
 
     def __init__(self, name: str) -> None:
-        super().__init__(name)
         self._reservation = _bound(0)
-
-    @property
-    def address(self) -> str:
-        """See `Site`."""
-        return "{}:{}".format(*self._reservation.getsockname())
+        super().__init__(name, "{}:{}".format(*self._reservation.getsockname()))
 
     def listening(self) -> socket.socket:
-        """See `Site`."""
         return _bound(self._reservation.getsockname()[1])
 
     def close(self) -> None:
-        """See `Site`."""
         self._reservation.close()
 
 
@@ -232,9 +218,6 @@ class Replica:
             self.process.kill()
             self.process.wait()
             raise TimeoutError(f"{self.name} did not end\n{self.log()}") from None
-        for stream in (self.process.stdin, self.process.stdout):
-            if stream is not None:
-                with suppress(BrokenPipeError):
-                    stream.close()
+        close_pipes(self.process)
         self.process = None
         return code

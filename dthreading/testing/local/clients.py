@@ -8,10 +8,11 @@ import threading
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dthreading import config
+from dthreading.connection.thread_ids import rename, thread_token
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.errors import GroupUnreachable, from_wire
 from dthreading.session import Answer, CallPolicy, OnLost, Question, Target, loss
-from dthreading.testing.local.current_client import CurrentClient, Speaker
+from dthreading.testing.local.current_client import CurrentClient
 from dthreading.testing.local.session import Call, Session
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode, pack, unpack
@@ -40,11 +41,10 @@ class Group(Protocol):
     def open(self, client: Any, nonce: bytes, label: str) -> int: ...
 
 
-class LocalClient(Speaker):
+class LocalClient:
     """`runtime.Client`, as far as proxies know it."""
 
     def __init__(self, group: Group, label: str) -> None:
-        super().__init__(group.speaking)
         self.settings = config.current()
         self.cluster = CLUSTER
         self.closed = False
@@ -60,6 +60,20 @@ class LocalClient(Speaker):
         self._present = Session(0)
         self._sessions: set[int] = set()
         self._unused = UnusedObjects()
+        self._tokens: dict[int, int] = {}
+        """The token that a thread has as this client, by the one that it had before."""
+        group.speaking.everybody.append(self)
+
+    def __enter__(self) -> Any:
+        """The calling thread acts as this client, under another token: it has none of its former holds here."""
+        former = thread_token()
+        self._group.speaking.local.entered.append((self, former))
+        self._tokens[former] = rename(self._tokens.get(former, 0))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _client, former = self._group.speaking.local.entered.pop()
+        rename(former)
 
     @property
     def session(self) -> int:
@@ -79,18 +93,15 @@ class LocalClient(Speaker):
         within: int = 0,
         begun: None = None,  # noqa: ARG002 - of kept locks, and none is kept here
     ) -> Answer:
-        """As `runtime.Client.call`."""
+        question = Question(target, operation, arguments, manner, others, within)
         if self._group.is_here():
-            return self._say(target, operation, arguments, manner)
-        until = None if timeout is None or not manner.parks else self._group.clock.now() + timeout
+            return self._send_without_waiting(question)
+        until = self._deadline(timeout if manner.parks else None)
         while True:
-            if within and within != self.session:
-                raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
-            call = self._send(self._living_session(), target, operation, arguments, others, manner, kept)
-            if (answer := self._wait(call, manner, until, kept)) is not None:
+            call = self._send(self._session_for(question), question, kept)
+            if (answer := self._wait(call, until, kept)) is not None:
                 target.known = True
-                if manner.uses_up:
-                    self._group.submit(encode(wire.Acknowledge(answer.session, ((call.call_slot, call.number),))))
+                self._acknowledge(call)
                 return answer
 
     def tell(self, *_: Any) -> bool:
@@ -98,19 +109,15 @@ class LocalClient(Speaker):
         return False
 
     def begin(self, target: Target, operation: str, arguments: Any, manner: CallPolicy, others: Any = ()) -> Call:
-        """As `runtime.Client.begin`."""
-        return self._send(self._living_session(), target, operation, arguments, others, manner)
+        question = Question(target, operation, arguments, manner, others)
+        return self._send(self._session_for(question), question)
 
     def is_parked(self, call: Call) -> bool:
-        """As `runtime.Client.is_parked`."""
         self._group.catch_up()
         return not call.over
 
     def end(self, call: Call, timeout: float | None = None, kept: Any = None) -> Answer:
-        """As `runtime.Client.end`."""
-        assert call.policy is not None
-        until = None if timeout is None else self._group.clock.now() + timeout
-        answer = self._wait(call, call.policy, until, kept)
+        answer = self._wait(call, self._deadline(timeout), kept)
         if answer is None:
             raise GroupUnreachable("the session of a call that was begun has ended")
         if kept is not None:
@@ -118,39 +125,28 @@ class LocalClient(Speaker):
         return answer
 
     def leave(self, call: Call) -> None:
-        """As `runtime.Client.leave`."""
         if call.session.is_under_way(call):
             self._withdraw(call, undo=True)
             call.session.finish(call)
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], manner: CallPolicy) -> None:
-        """As `runtime.Client.call_each`."""
         for arguments in each:
             self.call(target, operation, arguments, manner)
 
     def launch(self, question: Question, wake: Any, _former: object = None) -> Call:
-        """As `runtime.Client.launch`."""
-        target, operation, arguments, manner, others, within = question
-        if within and within != self.session:
-            raise loss(manner.on_lost.before, f"{operation} of {target}", "the group has ended it")
-        call = self._send(self._living_session(), target, operation, arguments, others, manner, wake=wake)
-        target.known = True
+        call = self._send(self._session_for(question), question, wake=wake)
+        question.target.known = True
         return call
 
     def collect(self, call: Call) -> Answer | None:
-        """As `runtime.Client.collect`."""
-        assert call.policy is not None
-        answer = self._end(call, call.policy)
-        if answer is not None and call.policy.uses_up:
-            self._group.submit(encode(wire.Acknowledge(answer.session, ((call.call_slot, call.number),))))
+        if (answer := self._end(call)) is not None:
+            self._acknowledge(call)
         return answer
 
     def withdraw(self, call: Call) -> None:
-        """As `runtime.Client.withdraw`."""
         self._withdraw(call, undo=False)
 
     def may_wait(self) -> bool:
-        """As `runtime.Client.may_wait`."""
         return not self._group.is_here()
 
     def call_in_turn(self, question: Question, _seconds: float) -> Answer:
@@ -158,7 +154,6 @@ class LocalClient(Speaker):
         return self.call(*question[:4], others=question.others, within=question.within)
 
     def holds_are_valid(self, session: int) -> bool:
-        """As `runtime.Client.holds_are_valid`."""
         return session == self.session != 0
 
     def has_had(self, session: int) -> bool:
@@ -208,7 +203,14 @@ class LocalClient(Speaker):
 
     # --- the parts of a call ---
 
-    def _living_session(self) -> Session:
+    def _deadline(self, timeout: float | None) -> float | None:
+        return None if timeout is None else self._group.clock.now() + timeout
+
+    def _session_for(self, question: Question) -> Session:
+        """The current session, opened if there is none. Raises if the question belongs to an earlier one."""
+        if question.within and question.within != self.session:
+            what = f"{question.operation} of {question.target}"
+            raise loss(question.policy.on_lost.before, what, "the group has ended it")
         while not (present := self._present).id:
             with self._opening:
                 if not self.session:
@@ -218,30 +220,27 @@ class LocalClient(Speaker):
                     self._present = Session(opened)
         return present
 
-    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], manner: CallPolicy) -> Answer:
+    def _send_without_waiting(self, question: Question) -> Answer:
         """Sends without waiting. The applying thread cannot wait for a reply, which it would have to make itself."""
         present = self._present
-        if not manner.silent or not present.id:
+        if not question.policy.silent or not present.id:
             raise GroupUnreachable(
-                f"{operation} of {target}: it was asked by a finalizer that the collector ran in the thread of the"
-                " local group, where nothing can be waited for"
+                f"{question.operation} of {question.target}: it was asked by a finalizer that the collector ran in the"
+                " thread of the local group, where nothing can be waited for"
             )
-        self._send(present, target, operation, arguments, (), manner, unwaited=True)
+        self._send(present, question, unwaited=True)
         return Answer(None, present.id)
 
     def _send(
         self,
         session: Session,
-        target: Target,
-        operation: str,
-        arguments: tuple[Any, ...],
-        others: tuple[Target, ...],
-        manner: CallPolicy,
+        question: Question,
         kept: Callable[[Answer], object] | None = None,
         *,
         unwaited: bool = False,
         wake: Any = None,
     ) -> Call:
+        target, operation, arguments, policy, others, _ = question
         self._let_go()
         self.silent_s = 0.0
         for one in (target, *others):
@@ -251,8 +250,8 @@ class LocalClient(Speaker):
                         self._attach(session, one)
         handle = session.handles[target]
         values = tuple([session.handles[value] if type(value) is Target else value for value in arguments])
-        call = session.begin()
-        call.unwaited, call.policy = unwaited, manner
+        call = session.begin(policy)
+        call.unwaited = unwaited
         if wake is not None:
             call.wake = wake
             if call.over:  # with its session, just now
@@ -262,7 +261,7 @@ class LocalClient(Speaker):
             self._group.submit(encode(said))
             return call
         except BaseException:
-            self._interrupted(call, manner, kept)
+            self._interrupted(call, kept)
             raise
 
     def _attach(self, session: Session, target: Target) -> None:
@@ -277,9 +276,11 @@ class LocalClient(Speaker):
     def _withdraw(self, call: Call, *, undo: bool) -> None:
         self._group.submit(encode(wire.Withdraw(call.session.id, call.call_slot, call.number, undo)))
 
-    def _wait(
-        self, call: Call, manner: CallPolicy, until: float | None, kept: Callable[[Answer], object] | None
-    ) -> Answer | None:
+    def _acknowledge(self, call: Call) -> None:
+        if call.policy.uses_up:
+            self._group.submit(encode(wire.Acknowledge(call.session.id, ((call.call_slot, call.number),))))
+
+    def _wait(self, call: Call, until: float | None, kept: Callable[[Answer], object] | None) -> Answer | None:
         """The answer, which is a verdict if none has come by then; None where the call is to be made again."""
         try:
             self._group.clock.wait(call.wake, until)
@@ -287,25 +288,25 @@ class LocalClient(Speaker):
                 self._withdraw(call, undo=False)
                 call.settle()
         except BaseException:
-            self._interrupted(call, manner, kept)
+            self._interrupted(call, kept)
             raise
-        return self._end(call, manner)
+        return self._end(call)
 
-    def _interrupted(self, call: Call, manner: CallPolicy, kept: Callable[[Answer], object] | None) -> None:
-        self._withdraw(call, undo=not manner.interrupt_keeps)
-        if not manner.interrupt_keeps:
+    def _interrupted(self, call: Call, kept: Callable[[Answer], object] | None) -> None:
+        self._withdraw(call, undo=not call.policy.interrupt_keeps)
+        if not call.policy.interrupt_keeps:
             call.session.finish(call)
             return
         call.settle()
         with contextlib.suppress(Exception):
-            if (answer := self._end(call, manner)) is not None and kept is not None:
+            if (answer := self._end(call)) is not None and kept is not None:
                 kept(answer)
 
-    def _end(self, call: Call, manner: CallPolicy) -> Answer | None:
+    def _end(self, call: Call) -> Answer | None:
         """The answer; None where the call is to be made again."""
         if call.lost:
-            if manner.on_lost.during is not OnLost.RETRY:
-                raise loss(manner.on_lost.during, "a call", "the group has ended it")
+            if call.policy.on_lost.during is not OnLost.RETRY:
+                raise loss(call.policy.on_lost.during, "a call", "the group has ended it")
             if self._group.stopping:
                 raise GroupUnreachable("the local group was stopped")
             return None

@@ -9,12 +9,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from dthreading.connection import runtime
-from dthreading.connection.thread_ids import rename
 
 if TYPE_CHECKING:
     from dthreading.session import Target
 
-__all__ = ["CurrentClient", "Speaker", "known_as"]
+__all__ = ["CurrentClient", "known_as"]
 
 
 def known_as() -> str:
@@ -24,35 +23,10 @@ def known_as() -> str:
 
 
 class _ClientStack(threading.local):
-    """Of each thread: as whom it speaks now, and what it was before."""
+    """For each thread, the clients that it has entered, each with the thread's token from before."""
 
     def __init__(self) -> None:
-        self.turns: list[tuple[Any, int]] = []
-
-
-class Speaker:
-    """A client as a context manager: the primitives that the calling thread uses meanwhile are that client's."""
-
-    def __init__(self, speaking: CurrentClient) -> None:
-        self._speaking = speaking
-        self._threads: dict[int, int] = {}
-        """What a thread is called in this process, by what it was called before."""
-        speaking.everybody.append(self)
-
-    def __enter__(self) -> Any:
-        former = runtime.thread_token()
-        self._speaking.local.turns.append((self, former))
-        # Another process knows nothing of what this thread holds as the former one.
-        self._threads[former] = rename(self._threads.get(former, 0))
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        _, former = self._speaking.local.turns.pop()
-        rename(former)
-
-    def detach(self, target: Target, pin: Callable[[], object] | None = None, /) -> None:
-        """As `runtime.Client.detach`."""
-        raise NotImplementedError
+        self.entered: list[tuple[Any, int]] = []
 
 
 class CurrentClient:
@@ -61,15 +35,15 @@ class CurrentClient:
     closed = False
 
     def __init__(self) -> None:
-        self.everybody: list[Speaker] = []
+        self.everybody: list[Any] = []
         """All clients. The first is that of every thread that has entered no other."""
         self.local = _ClientStack()
 
     def __getattr__(self, name: str) -> Any:
-        turns = self.local.turns
-        return getattr(turns[-1][0] if turns else self.everybody[0], name)
+        entered = self.local.entered
+        return getattr(entered[-1][0] if entered else self.everybody[0], name)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Detaches from all clients, since a proxy's finalizer does not know whose it was."""
-        for speaker in self.everybody:
-            speaker.detach(target, pin)
+        for client in self.everybody:
+            client.detach(target, pin)

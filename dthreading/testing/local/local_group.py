@@ -58,7 +58,9 @@ class LocalGroup:
         self._hosting = Hosting(self.machine, self.clock.time, self._apply)
         self._opened: dict[bytes, int] = {}
         # A SimpleQueue, since finalizers put into it in the middle of any call, and only that kind is reentrant.
-        self._commands: queue.SimpleQueue[tuple[int, bytes, Callable[[], None] | None] | None] = queue.SimpleQueue()
+        self._commands: queue.SimpleQueue[tuple[bytes, int | None, Callable[[], None] | None] | None] = (
+            queue.SimpleQueue()
+        )
         self.stopping = False
         self._thread = threading.Thread(target=self._run, name="dthreading-local", daemon=True)
         self._thread.start()
@@ -83,7 +85,7 @@ class LocalGroup:
             client.silent_s += seconds
             if client.silent_s >= client.settings.lease:
                 self.lose(client)
-        self.tell_time()
+        self.catch_up()
 
     def define(self, namespace: str, version: int, program: bytes, replaces: bool) -> None:
         """The group knows this class from now on."""
@@ -103,7 +105,7 @@ class LocalGroup:
         """The next entry of the log. With `wait`, returns when it was applied."""
         applied = _thread.allocate_lock()
         applied.acquire()
-        self._commands.put((self._kinds.COMMAND if kind is None else kind, command, applied.release if wait else None))
+        self._commands.put((command, kind, applied.release if wait else None))
         if wait:
             applied.acquire()
 
@@ -131,10 +133,10 @@ class LocalGroup:
             try:
                 work = self._commands.get(timeout=self._hosting.pause_s)
             except queue.Empty:
-                work = self._kinds.NOOP, b"", None
+                work = b"", self._kinds.NOOP, None
             if work is None:
                 return
-            kind, command, applied = work
+            command, kind, applied = work
             self._hosting.go_on()
             self._apply(command, kind)
             self._hosting.go_on()

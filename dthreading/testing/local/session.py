@@ -18,18 +18,17 @@ class Call:
 
     sent = True
 
-    def __init__(self, session: Session, call_slot: int, number: int) -> None:
+    def __init__(self, session: Session, call_slot: int, number: int, policy: CallPolicy) -> None:
         self.session = session
         self.call_slot = call_slot
         self.number = number
+        self.policy = policy
         self.wake = _thread.allocate_lock()
         self.wake.acquire()
         self.reply: wire.Reply | None = None
         self.lost = False
         self.unwaited = False
         """Nobody waits for the reply: see `LocalClient._say`."""
-        self.policy: CallPolicy | None = None
-        """Of one that is ended elsewhere than it was begun."""
 
     @property
     def over(self) -> bool:
@@ -67,18 +66,17 @@ class Session:
         self.handles: dict[Target, int] = {}
         self.handle_numbers = itertools.count(1)
         self.calls: dict[tuple[int, int], Call] = {}
-        self.free_call_slots: list[int] = []
-        self.call_slot_numbers = itertools.count()
-        self.numbers: dict[int, int] = {}
+        self._free: list[tuple[int, int]] = []
+        """The call slots that are not in use, each with the number of its last call."""
+        self._call_slots = itertools.count()
 
-    def begin(self) -> Call:
-        """A call on a call slot of its own. One that comes with the session's end is lost."""
+    def begin(self, policy: CallPolicy) -> Call:
+        """A new call on a free call slot. If the session has just ended, the call is lost."""
         try:
-            call_slot = self.free_call_slots.pop()
+            call_slot, last = self._free.pop()
         except IndexError:
-            call_slot = next(self.call_slot_numbers)
-        number = self.numbers[call_slot] = self.numbers.get(call_slot, 0) + 1
-        call = self.calls[call_slot, number] = Call(self, call_slot, number)
+            call_slot, last = next(self._call_slots), 0
+        call = self.calls[call_slot, last + 1] = Call(self, call_slot, last + 1, policy)
         if self.over:
             call.lose()
         return call
@@ -90,7 +88,7 @@ class Session:
     def finish(self, call: Call) -> None:
         """It is answered, or withdrawn."""
         if self.calls.pop((call.call_slot, call.number), None) is not None:
-            self.free_call_slots.append(call.call_slot)
+            self._free.append((call.call_slot, call.number))
 
     def end(self) -> None:
         """Whatever waits is lost."""

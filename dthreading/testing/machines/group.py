@@ -10,8 +10,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from dthreading.testing.groups import Group
+from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.groups.replicas import Replica, Site
 from dthreading.testing.machines.hosts import Host, Network
+from dthreading.testing.pipes import TEXT_PIPES, read_line, write_json
 
 __all__ = ["MachineGroup"]
 
@@ -22,17 +24,11 @@ class Place(Site):
     """A machine as the site of a replica."""
 
     def __init__(self, host: Host) -> None:
-        super().__init__(host.name)
+        super().__init__(host.name, f"{host.address}:{PORT}")
         self.host = host
 
-    @property
-    def address(self) -> str:
-        """See `Site`."""
-        return f"{self.host.address}:{PORT}"
-
-    def command(self, *words: str) -> list[str]:
-        """See `Site`."""
-        return self.host.command(*words)
+    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
+        return keeper.start(self.host.command(*words), **options)
 
 
 class MachineGroup(Group):
@@ -70,7 +66,7 @@ class MachineGroup(Group):
         self.network.mend()
         for side in named:
             others = [name for other in named if other is not side for name in other]
-            self.network.tell(do="ways", sources=side, targets=others, cut=True)
+            self.network.set_links(side, others, cut=True)
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
         """Nothing gets from `source` to `target`; the other way is open."""
@@ -78,7 +74,7 @@ class MachineGroup(Group):
         if one == other:
             raise ValueError(f"there is no link from {one} to itself")
         self.deeds.append(f"cut {one} to {other}")
-        self.network.tell(do="ways", sources=[one], targets=[other], cut=True)
+        self.network.set_links([one], [other], cut=True)
 
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0
@@ -100,16 +96,12 @@ class MachineGroup(Group):
     def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
         """From a machine of its own: this process is on another network."""
         if self._asker is None:
-            self._asker = self.network.host("operator").start(
-                sys.executable, "-m", "dthreading.testing.machines.asker",
-                cwd=self.directory, env={**self.terms.environment, **self.environment()},
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-            )  # fmt: skip
-        assert self._asker.stdin is not None
-        assert self._asker.stdout is not None
-        self._asker.stdin.write(json.dumps([servers, question, about, timeout_s]) + "\n")
-        self._asker.stdin.flush()
-        answers: list[Any] = json.loads(self._asker.stdout.readline())
+            command = sys.executable, "-m", "dthreading.testing.machines.asker"
+            environment = {**self.terms.environment, **self.environment()}
+            operator = self.network.host("operator")
+            self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
+        write_json(self._asker, [servers, question, about, timeout_s])
+        answers: list[Any] = json.loads(read_line(self._asker))
         return answers
 
     def _site(self, name: str) -> Place:
@@ -117,6 +109,6 @@ class MachineGroup(Group):
 
     def _name(self, one: Any) -> str:
         name = one if isinstance(one, str) else str(one.name)
-        if all(host.name != name for host in self.network.hosts):
-            raise ValueError(f"there is no machine {name!r}: there are {', '.join(h.name for h in self.network.hosts)}")
+        if name not in self.network.names:
+            raise ValueError(f"there is no machine {name!r}: there are {', '.join(self.network.names)}")
         return name

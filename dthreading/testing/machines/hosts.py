@@ -28,6 +28,7 @@ from typing import Any, Final, Self
 
 from dthreading.testing import NotHere
 from dthreading.testing.groups.reaper import Reaper
+from dthreading.testing.pipes import TEXT_PIPES, close_pipes, read_line, write_json
 
 __all__ = ["Host", "Network"]
 
@@ -92,23 +93,23 @@ class Host:
 
     def cut(self, *others: Host, arriving: bool = True, leaving: bool = True) -> None:
         """Nothing gets from here to those hosts (all, if none is named) or back, and nobody is told."""
-        self._ways(others, arriving=arriving, leaving=leaving, cut=True)
+        self._set_cut(others, arriving=arriving, leaving=leaving, cut=True)
 
     def mend(self, *others: Host) -> None:
         """Undoes `cut`."""
-        self._ways(others, cut=False)
+        self._set_cut(others, arriving=True, leaving=True, cut=False)
 
     def move(self, *addresses: str) -> None:
         """It has other addresses from now on."""
         self.network.tell(do="move", name=self.name, namespace=self._namespaces["net"], addresses=addresses)
         self.addresses = addresses
 
-    def _ways(self, others: Iterable[Host], *, arriving: bool = True, leaving: bool = True, **way: Any) -> None:
+    def _set_cut(self, others: Iterable[Host], *, arriving: bool, leaving: bool, cut: bool) -> None:
         names = [other.name for other in others or self.network.hosts if other is not self]
         if leaving:
-            self.network.tell(do="ways", sources=[self.name], targets=names, **way)
+            self.network.set_links([self.name], names, cut=cut)
         if arriving:
-            self.network.tell(do="ways", sources=names, targets=[self.name], **way)
+            self.network.set_links(names, [self.name], cut=cut)
 
     def end(self) -> None:
         """Kill what was started here and still runs."""
@@ -116,9 +117,7 @@ class Host:
             process.kill()
         for process in self._started:
             process.wait(END_S)
-            for stream in (process.stdin, process.stdout, process.stderr):
-                if stream is not None:
-                    stream.close()
+            close_pipes(process)
 
 
 class Network:
@@ -137,8 +136,7 @@ class Network:
         """The namespace in which a user who is not root has all rights."""
         self._telling = threading.Lock()
         self.keeper = Reaper()
-        pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        self._switch = self.keeper.start([sys.executable, "-I", str(SWITCH)], **pipes)
+        self._switch = self.keeper.start([sys.executable, "-I", str(SWITCH)], **TEXT_PIPES)
         if os.geteuid() != 0:
             try:
                 self.user = self.tell(do="user")
@@ -151,6 +149,10 @@ class Network:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    @property
+    def names(self) -> list[str]:
+        return [host.name for host in self.hosts]
 
     def host(self, name: str, *addresses: str) -> Host:
         """A new host; without addresses it has 10.77.0.N and fd77::N.
@@ -174,11 +176,12 @@ class Network:
         """Between all hosts, each packet takes so long, some are lost, and some overtake those before them. `rate`:
         bytes a second of each link.
         """
-        self._between_all(delay_s=one_way_s, jitter_s=jitter_s, lose=lose, overtake=overtake, rate=rate)
+        names = self.names
+        self.set_links(names, names, delay_s=one_way_s, jitter_s=jitter_s, lose=lose, overtake=overtake, rate=rate)
 
     def mend(self) -> None:
         """No link is cut any more."""
-        self._between_all(cut=False)
+        self.set_links(self.names, self.names, cut=False)
 
     def heal(self) -> None:
         """All links are as in the beginning."""
@@ -189,18 +192,15 @@ class Network:
         """Nothing passes any more on the connections that there are, and nobody is told; new ones are carried."""
         self.tell(do="forget")
 
-    def _between_all(self, **way: Any) -> None:
-        names = [host.name for host in self.hosts]
-        self.tell(do="ways", sources=names, targets=names, **way)
+    def set_links(self, sources: list[str], targets: list[str], **changes: Any) -> None:
+        """Changes the link from each of `sources` to each of `targets`. The keywords are fields of `switch.Link`."""
+        self.tell(do="ways", sources=sources, targets=targets, **changes)
 
     def tell(self, **order: Any) -> dict[str, Any]:
         """Give the switch an order; its answer."""
-        assert self._switch.stdin is not None
-        assert self._switch.stdout is not None
         with self._telling:  # a nemesis has a thread of its own
-            self._switch.stdin.write(json.dumps(order) + "\n")
-            self._switch.stdin.flush()
-            answer: dict[str, Any] = json.loads(self._switch.stdout.readline() or '{"error": "the switch has ended"}')
+            write_json(self._switch, order)
+            answer: dict[str, Any] = json.loads(read_line(self._switch) or '{"error": "the switch has ended"}')
         if "error" in answer:
             raise OSError(0, answer["error"])
         return answer
@@ -209,8 +209,6 @@ class Network:
         """End all programs and the network."""
         for host in self.hosts:
             host.end()
-        for stream in (self._switch.stdin, self._switch.stdout):
-            assert stream is not None
-            stream.close()
+        close_pipes(self._switch)
         self._switch.wait(END_S)
         self.keeper.close()

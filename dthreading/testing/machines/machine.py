@@ -142,12 +142,12 @@ class Machine:
         none for everybody.
         """
         self.host.cut(*self._hosts(others))
-        self._scene.note(self.name, f"is cut off from {_names(others)}")
+        self._scene.note(self.name, f"is cut off from {_listed(others)}")
 
     def mend(self, *others: Machine | str) -> None:
         """Undoes `cut`."""
         self.host.mend(*self._hosts(others))
-        self._scene.note(self.name, f"reaches {_names(others)} again")
+        self._scene.note(self.name, f"reaches {_listed(others)} again")
 
     def move_clock(self, seconds: float) -> None:
         """Its time of day jumps by so much, forward or back. Monotonic clocks stay, and so leases do."""
@@ -193,7 +193,7 @@ class Machine:
 
     def _hosts(self, others: tuple[Machine | str, ...]) -> list[Host]:
         hosts = {host.name: host for host in self.host.network.hosts if host is not self.host}
-        names = [other if isinstance(other, str) else other.name for other in others]
+        names = _names(others)
         if unknown := [name for name in names if name not in hosts]:
             raise ValueError(f"there is no other machine {unknown[0]!r}: there are {', '.join(hosts)}")
         return [hosts[name] for name in names]
@@ -203,9 +203,12 @@ def _as_call(function: object) -> str:
     return f"{getattr(function, '__name__', 'a function')}()"
 
 
-def _names(others: tuple[Machine | str, ...]) -> str:
-    names = [other if isinstance(other, str) else other.name for other in others]
-    return ", ".join("the group" if name == "group" else name for name in names) or "everybody"
+def _names(others: tuple[Machine | str, ...]) -> list[str]:
+    return [other if isinstance(other, str) else other.name for other in others]
+
+
+def _listed(others: tuple[Machine | str, ...]) -> str:
+    return ", ".join("the group" if name == "group" else name for name in _names(others)) or "everybody"
 
 
 def _copy(source: Path, target: Path) -> Path:

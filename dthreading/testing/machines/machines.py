@@ -27,6 +27,7 @@ from typing import Any, Final, Self, overload
 from dthreading import config
 from dthreading.testing import NotHere, resource
 from dthreading.testing.groups import ask_each
+from dthreading.testing.groups.group import ANSWER_S
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.machines.clock import Clock
 from dthreading.testing.machines.hosts import Host, Network
@@ -43,9 +44,6 @@ TIMEOUT_S: Final = 60.0
 
 LEASE_S: Final = 3.0
 """Of the programs, unless DTHREADING_LEASE says otherwise: a test waits for its end again and again."""
-
-ANSWER_S: Final = 1.0
-"""For the answer of one replica, which may be paused."""
 
 GATEWAYS: Final = ("group", "outside")
 """The hosts that stand for the replicas, and for servers beside the test."""
@@ -131,7 +129,9 @@ class Machines:
             how: `every`, `lasts` and `seed`, as for `Nemesis`.
 
         """
-        chosen = [self._known(one) if isinstance(one, str) else one for one in ([on] if _is_one(on) else on)]
+        if isinstance(on, str | Machine | Program):
+            on = [on]
+        chosen = [self._known(one) if isinstance(one, str) else one for one in on]
 
         def victims() -> list[tuple[Machine, Program]]:
             return [
@@ -228,10 +228,6 @@ class Machines:
         settings = config.Settings(servers=self._servers, secret=self._group.get("DTHREADING_SECRET_FILE"))
         answers = (ask_each(settings, [server], "sessions", (), ANSWER_S)[0] for server in self._servers)
         return next((list(rows) for rows in answers if rows is not None), [])
-
-
-def _is_one(on: object) -> bool:
-    return isinstance(on, str | Machine | Program)
 
 
 def _import_path() -> list[str]:

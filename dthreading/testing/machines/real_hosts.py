@@ -13,7 +13,6 @@ every host runs tests.
 from __future__ import annotations
 
 import contextlib
-import json
 import shlex
 import subprocess
 import sys
@@ -25,13 +24,14 @@ from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.groups.replicas import Replica, Site
+from dthreading.testing.pipes import TEXT_PIPES, read_line, write_json
 
 __all__ = ["RealHost", "SshGroup", "read_hosts"]
 
 PORT: Final = 17450
 """Of a replica: not the one where a group may serve that is no test's."""
 
-HELD: Final = Path(__file__).with_name("ssh_holder.py")
+HOLDER: Final = Path(__file__).with_name("ssh_holder.py")
 KEYS: Final = frozenset({"ssh", "address", "python"})
 
 
@@ -46,6 +46,10 @@ class RealHost(NamedTuple):
     def command(self, line: str, *options: str) -> list[str]:
         """What runs a line of shell there."""
         return ["ssh", "-T", "-o", "BatchMode=yes", *options, *self.ssh, line]
+
+    def holder_command(self, *options: str) -> list[str]:
+        """The command that runs `ssh_holder` there."""
+        return self.command(shlex.join([self.python, "-I", "-S", str(HOLDER)]), *options)
 
 
 def read_hosts(path: Path) -> list[RealHost]:
@@ -78,14 +82,9 @@ class SshSite(Site):
     """A real host as the site of a replica."""
 
     def __init__(self, name: str, host: RealHost, secret_file: Path) -> None:
-        super().__init__(name)
+        super().__init__(name, f"{host.address}:{PORT}")
         self._host = host
         self._secret_file = secret_file
-
-    @property
-    def address(self) -> str:
-        """See `Site`."""
-        return f"{self._host.address}:{PORT}"
 
     def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Its output comes through ssh, and signals go there as lines."""
@@ -96,13 +95,12 @@ class SshSite(Site):
             "environment": {"PYTHONPATH": options.pop("env").get("PYTHONPATH", "")},
         }
         options["stdin"] = subprocess.PIPE
-        process = keeper.start(self._host.command(shlex.join([self._host.python, "-I", "-S", str(HELD)])), **options)
-        _say(process, json.dumps(order))
+        process = keeper.start(self._host.holder_command(), **options)
+        _say(process, order)
         return process
 
     def signal(self, process: subprocess.Popen[Any], number: int) -> None:
-        """See `Site`."""
-        _say(process, str(int(number)))
+        _say(process, int(number))
 
 
 class SshGroup(Group):
@@ -114,45 +112,39 @@ class SshGroup(Group):
         self._hosts = hosts
         self.control_sockets: dict[str, str] = {}
         """Where a worker finds the `GroupServer`, by what has started it."""
-        self._holding: list[subprocess.Popen[Any]] = []
+        self._holders: list[subprocess.Popen[Any]] = []
         super().__init__(size)
 
     def make_way(self, control: Path) -> dict[str, str]:
         """Each host gets the secret, and a socket that leads to `control` here. Returns, for each host, the command
         that starts an interpreter there.
         """
-        folder = self.terms.directory
+        secret = {str(self.terms.secret_file): self.terms.secret_file.read_text()}
         for host in self._hosts:
-            way = ("-o", "ExitOnForwardFailure=yes", "-R", f"{self._control_socket_of(host)}:{control}")
-            command = host.command(shlex.join([host.python, "-I", "-S", str(HELD)]), *way)
-            pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-            holding = self.keeper.start(command, **pipes)
-            self._holding.append(holding)
-            secret = {str(self.terms.secret_file): self.terms.secret_file.read_text()}
-            _say(holding, json.dumps({"files": secret, "remove": [str(folder), self._control_socket_of(host)]}))
-        for host, holding in zip(self._hosts, self._holding, strict=True):
-            assert holding.stdout is not None
-            if holding.stdout.readline() != "ready\n":
+            forwarding = "-o", "ExitOnForwardFailure=yes", "-R", f"{self._control_socket_of(host)}:{control}"
+            holder = self.keeper.start(host.holder_command(*forwarding), **TEXT_PIPES)
+            self._holders.append(holder)
+            _say(holder, {"files": secret, "remove": [str(self.directory), self._control_socket_of(host)]})
+        for host, holder in zip(self._hosts, self._holders, strict=True):
+            if read_line(holder) != "ready\n":
                 raise NotHere(f"{host.name} cannot be used: `{shlex.join(['ssh', *host.ssh])}` did not get there")
         return {host.name: self._starter(host) for host in self._hosts}
 
     def close(self) -> None:
         """Kill what runs and remove what was made, on all hosts."""
         self.kill()
-        for holding in self._holding:
-            holding.communicate()
+        for holder in self._holders:
+            holder.communicate()
         super().close()
 
     def _control_socket_of(self, host: RealHost) -> str:
-        """The path of that socket."""
         return f"{self.terms.directory}-{host.name}.ctl"
 
     def _starter(self, host: RealHost) -> str:
         """A script with which execnet starts a worker as if it were here: it quotes its arguments for another shell."""
         script = self.terms.directory / f"worker-{host.name}"
         here = shlex.quote(str(Path.cwd()))
-        line = f"cd {here} && exec {shlex.quote(host.python)}"
-        *words, line = host.command(line)
+        *words, line = host.command(f"cd {here} && exec {shlex.quote(host.python)}")
         script.write_text(
             f'for word; do words="$words \'$word\'"; done\nexec {shlex.join(words)} {shlex.quote(line)}"$words"\n'
         )
@@ -170,18 +162,16 @@ class SshGroup(Group):
         """Not those of real hosts."""
         raise NotHere("the disks of real hosts are not slowed by a test: --machines=N has replicas for that")
 
+    def need_links(self) -> None:
+        raise NotHere("the links between real hosts are not cut or slowed by a test: --machines=N has links for that")
+
     def _site(self, name: str) -> Site:
         number = int(name.removeprefix("r"))
         if number > len(self._hosts):
             raise NotHere(f"there is no host for another replica: there are {len(self._hosts)}")
         return SshSite(name, self._hosts[number - 1], self.terms.secret_file)
 
-    def _no_links(self) -> NotHere:
-        return NotHere("the links between real hosts are not cut or slowed by a test: --machines=N has links for that")
 
-
-def _say(process: subprocess.Popen[Any], line: str) -> None:
-    assert process.stdin is not None
+def _say(process: subprocess.Popen[Any], value: object) -> None:
     with contextlib.suppress(BrokenPipeError):  # it has ended, which whoever reads from it finds out
-        process.stdin.write(line + "\n")
-        process.stdin.flush()
+        write_json(process, value)

@@ -15,6 +15,7 @@ import ctypes
 import fcntl
 import heapq
 import ipaddress
+import itertools
 import json
 import os
 import random
@@ -72,7 +73,7 @@ class Switch:
         self._last_at: dict[tuple[str, str], float] = {}
         """When the last packet arrives that is on its way there: who does not overtake comes after it."""
         self._late: list[tuple[float, int, int, bytes]] = []
-        self._count = 0
+        self._sequence = itertools.count()
         self._luck = random.Random(7)
         self._poll = select.epoll()
 
@@ -125,8 +126,8 @@ class Switch:
             raise OSError(number, f"{complaint} ({os.strerror(number)})")
 
     def _addressed(self, name: str, addresses: list[str]) -> None:
-        for text in addresses:
-            address = ipaddress.ip_address(text)
+        parsed = [ipaddress.ip_address(text) for text in addresses]
+        for address in parsed:
             self._at[address.packed] = name
             if address.version == 4:
                 inet = struct.pack("16sHH4s16x", DEVICE, socket.AF_INET, 0, address.packed)
@@ -135,8 +136,7 @@ class Switch:
                 _configure(mask, SIOCSIFNETMASK)
         _configure(struct.pack("16si20x", DEVICE, MTU), SIOCSIFMTU)
         _configure(struct.pack("16sH22x", DEVICE, IFF_UP_RUNNING), SIOCSIFFLAGS)
-        for text in addresses:
-            address = ipaddress.ip_address(text)
+        for address in parsed:
             if address.version == 6:
                 index = socket.if_nametoindex(DEVICE.decode())
                 with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as control:
@@ -200,8 +200,7 @@ class Switch:
         at += way.delay_s
         if not (way.overtake and self._luck.random() < way.overtake):
             at = self._last_at[link] = max(at + self._luck.random() * way.jitter_s, self._last_at.get(link, 0.0))
-        self._count += 1
-        heapq.heappush(self._late, (at, self._count, self._devices[link[1]], packet))
+        heapq.heappush(self._late, (at, next(self._sequence), self._devices[link[1]], packet))
 
     def _is_forgotten(self, packet: bytes) -> bool:
         """Whether it belongs to a connection that is; notes that there is such a one."""

@@ -17,8 +17,9 @@ import sys
 import threading
 import time
 import weakref
+from collections.abc import Iterator
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading import config
 from dthreading.connection import runtime
@@ -59,6 +60,16 @@ QUEUES: Final = kinds_of(Family.QUEUE)
 """Most programs that take an item never say task_done(), and harm nobody: only a queue that redelivers minds."""
 
 
+class Leftover(NamedTuple):
+    """A hold or a wait that outlasts its test."""
+
+    session: int
+    what: str
+    """Either "holds" or "waits"."""
+    thing: str
+    """KIND NAME."""
+
+
 class _Abandoned(SystemExit):
     """Ends a thread that its test has left behind. That test was blamed already, and the next one must not be."""
 
@@ -84,9 +95,9 @@ class Isolation:
         """Where each object was last asked for, and by what target, as KIND NAME."""
         self._redelivering: set[str] = set()
         """The queues whose items come back, unless somebody says task_done()."""
-        self._told: set[tuple[int, str, str]] = set()
+        self._told: set[Leftover] = set()
         """What was left by tests before, and is no fault of this one."""
-        self._blamed: set[tuple[int, str, str]] = set()
+        self._blamed: set[Leftover] = set()
         """What the last test has left."""
         self._left_clients: weakref.WeakSet[Client] = weakref.WeakSet()
         self._replaced = Proxy._proxy_settle, Client.call
@@ -198,17 +209,17 @@ class Isolation:
     def give_back(self) -> None:
         """Releases the leftovers, since the next test has the same namespace. What fixtures hold stays."""
         client = runtime.client()
-        own = {left for left in self._blamed if left[0] == client.session}
+        own = {left for left in self._blamed if left.session == client.session}
         settings = config.current()
-        for session in {session for session, _, _ in self._blamed - own}:
+        for session in {left.session for left in self._blamed - own}:
             ask_each(settings, settings.servers, "end", (session, "the end of a test"), SETTLED_S)
         known = {thing for thing, (_, target) in self._lines.items() if target.kind in HELD}
-        held = {left for left in own if left[1] == "holds" and left[2] in known}
-        for _, _, thing in held:
+        held = {left for left in own if left.what == "holds" and left.thing in known}
+        for left in held:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
-                _release(client, self._lines[thing][1])
+                _release(client, self._lines[left.thing][1])
         self._told -= held
-        if own - held and all(left in own for left in self._told if left[0] == client.session):
+        if own - held and all(left in own for left in self._told if left.session == client.session):
             self._end_session()  # nothing else ends a wait, or sends an item back
             Event(name="the next test").is_set()  # unnamed objects are put back where a namespace has no session
 
@@ -216,7 +227,7 @@ class Isolation:
         """Accepts all present holds and waits, so that they are not reported as leftovers."""
         self._told.update(self._left())
 
-    def _left(self) -> dict[tuple[int, str, str], str]:
+    def _left(self) -> dict[Leftover, str]:
         if not self.calls and not _has_children():
             return {}
         process_records.stop_keeping()  # to the group a kept lock is held
@@ -229,24 +240,31 @@ class Isolation:
             settings = settings._replace(servers=(link.name, *settings.servers))
         answers = ask_each(settings, settings.servers, "sessions", (), SETTLED_S)
         rows = next((answer for answer in answers if answer is not None), ())
-        left = {}
+        left: dict[Leftover, str] = {}
         for row in rows:
             is_own = session is not None and row["session"] == session.id
-            if not is_own and (row["namespace"] != self.namespace or not _is_descendant(row["label"])):
-                continue
-            for what, verb in (("holds", "holds"), ("waits", "waits for")):
-                for thing in row[what]:
-                    if (row["session"], what, thing) in self._told or (not is_own and thing.endswith(" (kept)")):
-                        continue
-                    does = f"{verb} {thing}"
-                    if what == "holds" and thing.partition(" ")[0] not in HELD:
-                        if thing not in self._redelivering:
-                            continue
-                        does = f"has an item of {thing} without task_done()"
-                    who = "this test" if is_own else f"{row['label']}, which it has started,"
-                    line = self._lines[thing][0] if is_own and thing in self._lines else ""
-                    left[row["session"], what, thing] = f"{who} still {does}" + (f", since {line}" if line else "")
+            if is_own or (row["namespace"] == self.namespace and _is_descendant(row["label"])):
+                left.update(self._left_by(row, is_own=is_own))
         return left
+
+    def _left_by(self, row: dict[str, Any], *, is_own: bool) -> Iterator[tuple[Leftover, str]]:
+        """The leftovers in one session's row that are not reported yet, each with its message."""
+        who = "this test" if is_own else f"{row['label']}, which it has started,"
+        for what in ("holds", "waits"):
+            for thing in row[what]:
+                leftover = Leftover(row["session"], what, thing)
+                if leftover in self._told or (not is_own and thing.endswith(" (kept)")):
+                    continue
+                if what == "waits":
+                    does = f"waits for {thing}"
+                elif thing.partition(" ")[0] in HELD:
+                    does = f"holds {thing}"
+                elif thing in self._redelivering:
+                    does = f"has an item of {thing} without task_done()"
+                else:
+                    continue
+                line = self._lines[thing][0] if is_own and thing in self._lines else ""
+                yield leftover, f"{who} still {does}" + (f", since {line}" if line else "")
 
     # --- what is used
 

@@ -89,12 +89,10 @@ class GroupServer:
                 with socket.create_connection(("127.0.0.1", self.passage)) as beyond:
                     answer(None)
                     carry(visit.connection, beyond)
+            elif order in {"kill", "stop"}:
+                answer(self._end(order, arguments, worker))
             else:
-                answer(
-                    self._end(order, arguments, worker)
-                    if order in {"kill", "stop"}
-                    else self._done(order, arguments, named)
-                )
+                answer(self._done(order, arguments, named))
         except Exception as error:  # noqa: BLE001 - it is raised where the order came from
             answer({"error": type(error).__name__, "says": str(error)})
 
