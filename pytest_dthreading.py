@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The pytest plugin of dthreading, as far as every run of pytest in the same environment loads it: its options.
+"""The entry point of dthreading's pytest plugin: its options, marks and fixtures.
 
-It imports nothing, and does nothing until an option asks for a group: `dthreading.testing.plugin` is the rest.
+Every run of pytest in the environment loads this, so it imports `dthreading.testing.plugin` only when an option asks
+for a group.
 """
 
 from __future__ import annotations
@@ -18,12 +19,11 @@ MARKS = {
     "leaves_locks": "leaves_locks: the test may end while it holds or awaits shared objects (dthreading)",
 }
 
-PYTESTS = frozenset({"parametrize", "usefixtures", "filterwarnings"})
-"""Marks that very many tests have, and that need no closer look."""
+BUILTIN_MARKS = frozenset({"parametrize", "usefixtures", "filterwarnings"})
+"""Common marks of pytest's own, which need no check for misspelling."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """What may be asked for."""
     group = parser.getgroup("dthreading", "programs on many machines (dthreading)")
     group.addoption(
         "--dthreading",
@@ -49,7 +49,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Bring the plugin itself, where a group is asked for."""
+    """Registers the marks, and loads the plugin if a group is asked for."""
     for line in MARKS.values():
         config.addinivalue_line("markers", line)
     if "dthreading" in getattr(config, "workerinput", ()) or _is_asked_for(config.option):
@@ -57,12 +57,18 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """A test that is marked for faults does not pass without them."""
+    """Fails a test that is marked for faults and would run without them: no group, or a misspelt mark."""
     for mark in item.iter_markers():
         if mark.name == "nemesis":
-            if _lines_on("nemesis", item.config) == [MARKS["nemesis"]]:  # else the project has a mark of that name
+            if _declarations_of("nemesis", item.config) == [
+                MARKS["nemesis"]
+            ]:  # else the project has a mark of that name
                 _tests(item.config)
-        elif mark.name not in PYTESTS and "dthreading" in sys.modules and not _lines_on(mark.name, item.config):
+        elif (
+            mark.name not in BUILTIN_MARKS
+            and "dthreading" in sys.modules
+            and not _declarations_of(mark.name, item.config)
+        ):
             import difflib  # noqa: PLC0415 - see above
 
             for meant in difflib.get_close_matches(mark.name.lower(), MARKS, n=1, cutoff=0.8):
@@ -72,8 +78,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture
 def machines(pytestconfig: pytest.Config) -> Iterator[Any]:
     """Makes machines by their names, on which the test starts programs, and strikes them."""
-    with _tests(pytestconfig).machines() as commanded:
-        yield commanded
+    with _tests(pytestconfig).machines() as made:
+        yield made
 
 
 @pytest.fixture(scope="session")
@@ -110,7 +116,7 @@ def _plugin() -> Any:
     return plugin
 
 
-def _lines_on(mark: str, config: pytest.Config) -> list[str]:
+def _declarations_of(mark: str, config: pytest.Config) -> list[str]:
     return [line for line in config.getini("markers") if line.partition(":")[0].partition("(")[0].strip() == mark]
 
 

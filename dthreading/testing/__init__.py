@@ -5,4 +5,4 @@ __all__ = ["NotHere"]
 
 
 class NotHere(Exception):
-    """What was asked for does not exist on this system, or for this kind of group. The sentence says why."""
+    """The feature is not available on this system or for this kind of group. The message says why."""

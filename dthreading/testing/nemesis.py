@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Faults that strike a group of replicas again and again while a test goes on.
+"""Injects faults into a group of replicas, repeatedly, while a test runs.
 
     with Nemesis(group, "kill-leader", "partition-leader", every=2) as nemesis:
         ...                             # the program under test
     print(nemesis)                      # what was done to the group, and when
 
-A group is whatever has the methods of `Group`: that of the pytest plugin, or one of your own. In the end it is whole
-again and has a leader.
+Any object with the methods of `Group` will do: the pytest plugin's, or your own. At the end all faults are undone and
+the group has a leader.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["NEMESES", "Group", "Nemesis", "Replica", "Striker"]
 
 
 class Replica(Protocol):
-    """One replica, as far as a nemesis looks at it."""
+    """What a nemesis needs of a replica."""
 
     @property
     def name(self) -> str: ...
@@ -34,7 +34,7 @@ class Replica(Protocol):
 
 
 class Group(Protocol):
-    """What a nemesis asks for. The arguments are replicas of the group."""
+    """What a nemesis needs of a group. The arguments are its replicas."""
 
     @property
     def replicas(self) -> Sequence[Replica]: ...
@@ -50,33 +50,33 @@ class Group(Protocol):
     def resume(self, replica: Any, /) -> None: ...
 
     def partition(self, sides: Any, /) -> None:
-        """Replicas on one side hear nothing of those on another one."""
+        """Cuts the links between replicas on different sides."""
 
     def cut(self, source: Any, target: Any, /) -> None:
-        """Nothing gets from the one to the other. The way back is open."""
+        """Cuts the link from `source` to `target`, in that direction only."""
 
     def heal(self) -> None:
-        """All ways are open."""
+        """Restores all links."""
 
     def wait_until_ready(self) -> None:
         """Returns when there is a leader."""
 
 
 Strike: TypeAlias = Callable[[Any, random.Random], AbstractContextManager[str]]
-"""Strikes when entered, says what it did, and mends that when left."""
+"""Injects a fault on entry, yields a description of it, and undoes it on exit."""
 
 
-def _kill_leader(group: Group, luck: random.Random) -> AbstractContextManager[str]:
-    return _killed(group, _leader(group, luck))
+def _kill_leader(group: Group, rng: random.Random) -> AbstractContextManager[str]:
+    return _killed(group, _leader(group, rng))
 
 
-def _kill_random(group: Group, luck: random.Random) -> AbstractContextManager[str]:
-    return _killed(group, luck.choice(group.replicas))
+def _kill_random(group: Group, rng: random.Random) -> AbstractContextManager[str]:
+    return _killed(group, rng.choice(group.replicas))
 
 
 @contextmanager
-def _pause(group: Group, luck: random.Random) -> Iterator[str]:
-    victim = _leader_or_random(group, luck)
+def _pause(group: Group, rng: random.Random) -> Iterator[str]:
+    victim = _leader_or_random(group, rng)
     group.pause(victim)
     try:
         yield f"{victim.name} stands still"
@@ -85,8 +85,8 @@ def _pause(group: Group, luck: random.Random) -> Iterator[str]:
 
 
 @contextmanager
-def _partition_leader(group: Group, luck: random.Random) -> Iterator[str]:
-    victim = _leader(group, luck)
+def _partition_leader(group: Group, rng: random.Random) -> Iterator[str]:
+    victim = _leader(group, rng)
     group.partition([[victim], [replica for replica in group.replicas if replica is not victim]])
     try:
         yield f"{victim.name}, the leader, is cut off from the others"
@@ -95,20 +95,20 @@ def _partition_leader(group: Group, luck: random.Random) -> Iterator[str]:
 
 
 @contextmanager
-def _one_way_cuts(group: Group, luck: random.Random) -> Iterator[str]:
+def _one_way_cuts(group: Group, rng: random.Random) -> Iterator[str]:
     """Cuts the leader's outgoing links, or its incoming ones, or random ones."""
-    victim = _leader(group, luck)
+    victim = _leader(group, rng)
     others = [replica for replica in group.replicas if replica is not victim]
-    shape = luck.randrange(3)
+    shape = rng.randrange(3)
     if shape == 0:
-        ways, done = [(victim, other) for other in others], f"nobody hears {victim.name}, the leader"
+        links, done = [(victim, other) for other in others], f"nobody hears {victim.name}, the leader"
     elif shape == 1:
-        ways, done = [(other, victim) for other in others], f"{victim.name}, the leader, hears nobody"
+        links, done = [(other, victim) for other in others], f"{victim.name}, the leader, hears nobody"
     else:
         pairs = [(one, two) for one in group.replicas for two in group.replicas if one is not two]
-        ways = luck.sample(pairs, luck.randint(1, len(pairs) // 2))
-        done = "not heard are " + ", ".join(f"{one.name} by {two.name}" for one, two in ways)
-    for source, target in ways:
+        links = rng.sample(pairs, rng.randint(1, len(pairs) // 2))
+        done = "not heard are " + ", ".join(f"{one.name} by {two.name}" for one, two in links)
+    for source, target in links:
         group.cut(source, target)
     try:
         yield done
@@ -117,9 +117,9 @@ def _one_way_cuts(group: Group, luck: random.Random) -> Iterator[str]:
 
 
 @contextmanager
-def _slow_disk(group: Any, luck: random.Random) -> Iterator[str]:
-    victim = _leader_or_random(group, luck)
-    seconds = luck.choice((0.005, 0.05, 0.5, 2.0))
+def _slow_disk(group: Any, rng: random.Random) -> Iterator[str]:
+    victim = _leader_or_random(group, rng)
+    seconds = rng.choice((0.005, 0.05, 0.5, 2.0))
     group.slow_disk(victim, seconds)
     try:
         yield f"the disk of {victim.name} takes {seconds * 1000:.0f} ms more for each write"
@@ -128,10 +128,10 @@ def _slow_disk(group: Any, luck: random.Random) -> Iterator[str]:
 
 
 @contextmanager
-def _replace_member(group: Any, luck: random.Random) -> Iterator[str]:
-    """One is lost with its disk, and another begins anew at its address; or it gives its place to one elsewhere."""
-    victim = _leader_or_random(group, luck)
-    if luck.random() < 0.5:
+def _replace_member(group: Any, rng: random.Random) -> Iterator[str]:
+    """Either a replica is replaced by one at another address, or it loses its disk and a new one takes its address."""
+    victim = _leader_or_random(group, rng)
+    if rng.random() < 0.5:
         yield f"{victim.name} gives its place to {group.replace(victim).name}"
         return
     group.kill(victim)
@@ -150,18 +150,18 @@ NEMESES: Final[dict[str, Strike]] = {
     "slow-disk": _slow_disk,
     "replace-member": _replace_member,
 }
-"""By the names that tests use."""
+"""The faults, by the names that tests use."""
 
 CUTS: Final = frozenset({"partition-leader", "one-way-cuts"})
 
 
-def _leader(group: Group, luck: random.Random) -> Any:
+def _leader(group: Group, rng: random.Random) -> Any:
     """The leader; a random replica while there is none."""
-    return group.leader() or luck.choice(group.replicas)
+    return group.leader() or rng.choice(group.replicas)
 
 
-def _leader_or_random(group: Group, luck: random.Random) -> Any:
-    return _leader(group, luck) if luck.random() < 0.5 else luck.choice(group.replicas)
+def _leader_or_random(group: Group, rng: random.Random) -> Any:
+    return _leader(group, rng) if rng.random() < 0.5 else rng.choice(group.replicas)
 
 
 @contextmanager
@@ -174,13 +174,13 @@ def _killed(group: Group, victim: Any) -> Iterator[str]:
 
 
 class Striker:
-    """Strikes from a thread of its own while the context lasts, for the first time before it begins. One that has
-    struck nothing in the end raises AssertionError: its test has shown nothing.
+    """Injects faults from its own thread while the context lasts; the first one before the body begins. If it never
+    found a victim it raises AssertionError at the end, since the test has then shown nothing.
 
     Args:
         kinds: the kinds of strikes, of which one is chosen at random each time.
         every: seconds from the beginning of one strike to that of the next.
-        lasts: seconds that one lasts at most; by default half of `every`. Most are much shorter.
+        lasts: the longest duration of one, in seconds; by default half of `every`. Most are much shorter.
         seed: the random seed. The same seed chooses the same strikes, though their effects may differ.
 
     Raises:
@@ -197,14 +197,14 @@ class Striker:
         if every <= 0:
             raise ValueError(f"every must be more than 0 seconds, not {every}")
         self.strikes = 0
-        """How many there were."""
+        """How many strikes there have been."""
         self.seed = random.randrange(1 << 32) if seed is None else seed
         self._kinds = kinds
         self._every = every
         self._lasts = every / 2 if lasts is None else lasts
-        self._over = self._awaited = 0
-        """How many of the strikes are mended, and how many `wait` has waited for."""
-        self._story: list[str] = []
+        self._undone = self._awaited = 0
+        """How many strikes have been undone, and how many `wait` has waited for."""
+        self._log: list[str] = []
         self._error: BaseException | None = None
         self._changed = threading.Condition()
         self._ending = threading.Event()
@@ -232,26 +232,26 @@ class Striker:
 
     def __str__(self) -> str:
         head = f"{self.strikes} strikes of {', '.join(self._kinds)} (seed {self.seed})"
-        return "\n".join([head, *self._story])
+        return "\n".join([head, *self._log])
 
     def wait(self, strikes: int = 1) -> None:
-        """Until so many strikes are over, besides those that were waited for before."""
+        """Waits until `strikes` more strikes are over than were waited for before."""
         for _ in range(strikes):
             self._awaited += 1
-            self._until(lambda: self._over >= self._awaited)
+            self._until(lambda: self._undone >= self._awaited)
 
-    # --- what each kind of nemesis has of its own
+    # --- for subclasses
 
     def _begin(self) -> bool:
-        """Whether there is somebody to strike yet."""
+        """Called on entry. Returns whether there is a victim yet."""
         return True
 
-    def _patience_s(self) -> float | None:
-        """How long a strike may take."""
+    def _timeout_s(self) -> float | None:
+        """The timeout for one strike; None for none."""
         return None
 
-    def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
-        """Harms, calls `_struck`, and mends after `seconds` or when the context ends."""
+    def _strike(self, kind: str, rng: random.Random, seconds: float) -> None:
+        """Injects the fault, calls `_struck`, and undoes the fault after `seconds` or when the context ends."""
         raise NotImplementedError
 
     # --- inside
@@ -259,11 +259,11 @@ class Striker:
     def _struck(self, done: str) -> None:
         with self._changed:
             self.strikes += 1
-            self._story.append(f"{time.monotonic() - self._began:8.2f} s  {done}")
+            self._log.append(f"{time.monotonic() - self._began:8.2f} s  {done}")
             self._changed.notify_all()
 
     def _until(self, condition: Callable[[], bool]) -> None:
-        seconds = self._patience_s()
+        seconds = self._timeout_s()
         with self._changed:
             if not self._changed.wait_for(lambda: self._error or condition(), seconds):
                 raise TimeoutError(f"the nemesis has finished no strike in {seconds:g} s: does any program run?")
@@ -275,25 +275,25 @@ class Striker:
         self._thread.join()
 
     def _run(self) -> None:
-        luck = random.Random(self.seed)
+        rng = random.Random(self.seed)
         while not self._ending.is_set() and self._error is None:
             began = time.monotonic()
             try:
                 # Each strike gets its own generator, so that its course does not change the next one.
-                self._strike(luck.choice(self._kinds), random.Random(luck.random()), luck.random() ** 2 * self._lasts)
+                self._strike(rng.choice(self._kinds), random.Random(rng.random()), rng.random() ** 2 * self._lasts)
             except BaseException as error:  # noqa: BLE001 - raised where the test waits, or the context ends
                 self._error = error
             with self._changed:
-                self._over = self.strikes
+                self._undone = self.strikes
                 self._changed.notify_all()
             self._ending.wait(max(0.0, began + self._every - time.monotonic()))
 
 
 class Nemesis(Striker):
-    """Strikes the replicas of `group`. The kinds are names of `NEMESES`; all else is as for `Striker`.
+    """Injects faults into the replicas of `group`. The kinds are keys of `NEMESES`; the rest is as for `Striker`.
 
     Raises:
-        ValueError: there is no nemesis of that name, or the group has nothing that it could do.
+        ValueError: there is no nemesis of that name, or the group does not support it.
         NotHere: the group has no links, or too few replicas for it.
 
     """
@@ -310,8 +310,8 @@ class Nemesis(Striker):
             raise ValueError("replace-member: this group cannot replace its replicas")
         if not CUTS.isdisjoint(kinds) and (need_links := getattr(group, "need_links", None)):
             need_links()
-        if len(group.replicas) == 1 and (vain := sorted({*CUTS, "replace-member"}.intersection(kinds))):
-            raise NotHere(f"{vain[0]} does nothing to a group of one replica: start a group of 3")
+        if len(group.replicas) == 1 and (useless := sorted({*CUTS, "replace-member"}.intersection(kinds))):
+            raise NotHere(f"{useless[0]} does nothing to a group of one replica: start a group of 3")
         self._group = group
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
@@ -319,7 +319,7 @@ class Nemesis(Striker):
         if error is None:
             self._group.wait_until_ready()
 
-    def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
-        with NEMESES[kind](self._group, luck) as done:
+    def _strike(self, kind: str, rng: random.Random, seconds: float) -> None:
+        with NEMESES[kind](self._group, rng) as done:
             self._struck(f"{done}, for {seconds:.2f} s")
             self._ending.wait(seconds)

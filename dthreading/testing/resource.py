@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Something to guard with a lock: it refuses writers whose grant is out of date, and knows who overwrote what unseen.
+"""A stand-in for what a lock guards: it refuses stale fencing tokens, and detects lost updates.
 
     store = Resource(folder / "balance", 0)
     with lock:
         balance = store.read(lock.fence)
-        store.write(balance + 10, lock.fence)   # Outdated, if another one has come since
-    store.check()                               # AssertionError, if somebody's write was lost
+        store.write(balance + 10, lock.fence)   # Outdated, if a later holder has been here
+    store.check()                               # AssertionError, if a write was lost
 
-Without the fence it takes whatever comes, as most files and databases do, and `check` tells what that has led to.
+Without a fence it accepts everything, as most files and databases do, and `check` reports the consequences.
 
 It is a file to which each process appends one line for each operation. The outcome of a line follows from those before
 it, so nothing has to be locked, and a process may be killed or stopped at any moment.
@@ -39,7 +39,7 @@ _instances: Final = itertools.count(1)
 _alive: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
 
 LOST_MAX: Final = 10
-"""So many lost writes are told."""
+"""How many lost writes are reported."""
 
 
 class Outdated(PermissionError):
@@ -66,25 +66,25 @@ class _Line(NamedTuple):
 
 @dataclass
 class _State:
-    """What the lines have led to, up to one of them."""
+    """The result of the lines up to some point."""
 
     value: Any
     highest: int = 0
     """The highest fence that was seen."""
     version: int = 0
-    """How many writes were taken."""
+    """How many writes were accepted."""
     writer: str = ""
     known: dict[str, tuple[int, int | None]] = field(default_factory=dict)
-    """By client, the version that it has seen last, and with which fence."""
+    """By client, the last version that it saw, and the fence that it used then."""
     lost: list[str] = field(default_factory=list)
     refused: int = 0
-    """How many reads and writes came with a fence that was out of date."""
+    """How many reads and writes had a stale fence."""
 
     writers_fence: int | None = None
     reading: dict[int, bool] = field(default_factory=dict)
-    """By process, whether the last thing that it did was to read."""
+    """By process id, whether its last operation was a read."""
 
-    def take(self, line: _Line) -> bool:
+    def apply(self, line: _Line) -> bool:
         """Applies one line. Returns whether it was accepted."""
         _, who, fence, written, held, _ = line
         self.reading[line.pid] = not written
@@ -110,8 +110,8 @@ class Resource:
     """One value in a file, for any number of processes and threads.
 
     Args:
-        path: the file; whoever comes first makes it.
-        initial: the value until somebody writes one.
+        path: the file, which is created if it does not exist.
+        initial: the value before the first write.
 
     """
 
@@ -121,11 +121,11 @@ class Resource:
         weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write to the last
         self._initial = initial
         self._state = _State(initial)
-        self._upto = 0
+        self._offset = 0
         self._numbers = itertools.count(1)
         self._instance = next(_instances)
         self._answers: dict[str, tuple[bool, Any]] = {}
-        """By line, of this process's own: whether it was let in, and what was there then."""
+        """By the id of a line of this object: whether it was accepted, and the value or highest fence at that point."""
         self._reading = threading.Lock()
         _alive[self._instance] = self
 
@@ -133,7 +133,7 @@ class Resource:
         return Resource, (self.path.absolute(), self._initial)
 
     def read(self, fence: int | None = None, *, who: str = "") -> Any:
-        """The value. With a fence, nobody with a smaller one is let in after this.
+        """Returns the value. With a fence, all smaller fences are refused from now on.
 
         Args:
             fence: of the lock that the caller holds.
@@ -151,21 +151,21 @@ class Resource:
 
     @property
     def refused(self) -> int:
-        """How often somebody came with a fence that was out of date."""
+        """How many reads and writes had a stale fence."""
         self._catch_up()
         return self._state.refused
 
     @property
     def writes(self) -> int:
-        """How many were let in."""
+        """How many writes were accepted."""
         self._catch_up()
         return self._state.version
 
     def check(self) -> None:
-        """Whether each writer knew what it replaced: it had read it, or written it.
+        """Checks that each writer had read or written the value that it replaced.
 
         Raises:
-            AssertionError: somebody's write was lost.
+            AssertionError: a write was lost.
 
         """
         self._catch_up()
@@ -174,13 +174,13 @@ class Resource:
             raise AssertionError(f"{self.path.name}: " + "\n    ".join([*lost[:LOST_MAX], *more]))
 
     def readers(self) -> dict[int, bool]:
-        """Of each process that has used it, by its id: whether it has read it and not written it since."""
+        """By the id of each process that has used it: whether that has read it and not written it since."""
         self._catch_up()
         with self._reading:
             return dict(self._state.reading)
 
     def events(self) -> Iterator[Event]:
-        """All that was done to it."""
+        """All reads and writes, for the story of a test."""
         state = _State(self._initial)
         lines = _parse(self._whole_lines(0))
         at = 0.0
@@ -188,9 +188,9 @@ class Resource:
             # A process that was paused between reading the clock and writing is dated just before the next line.
             at = line.at if line.at >= at else max(at, following.at)
             lost = len(state.lost)
-            let_in = state.take(line)
+            accepted = state.apply(line)
             process = f"process {line.pid}"
-            if not let_in:
+            if not accepted:
                 yield Event(at, process, f"is refused by {self.path.name}: fence {line.fence} after {state.highest}")
             elif lost < min(len(state.lost), LOST_MAX):
                 what = state.lost[-1].removeprefix(f"{line.who} ")
@@ -200,40 +200,42 @@ class Resource:
                 yield Event(at, process, what + (f", holding fence {line.held}" if line.held else ""), routine=True)
 
     @property
-    def _me(self) -> str:
+    def _prefix(self) -> str:
         """How this object's lines begin. A forked child inherits the object, so the process id is not kept."""
         return f"{os.getpid()}.{self._instance}"
 
     def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
         who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
-        line = _Line(f"{self._me}.{next(self._numbers)}", who, fence, written, fence or _fence_held(), time.monotonic())
+        line = _Line(
+            f"{self._prefix}.{next(self._numbers)}", who, fence, written, fence or _fence_held(), time.monotonic()
+        )
         os.write(self._file, json.dumps(line).encode() + b"\n")
         self._catch_up()
-        let_in, value = self._answers.pop(line.id)
-        if not let_in:
+        accepted, value = self._answers.pop(line.id)
+        if not accepted:
             raise Outdated(f"{self.path.name}: grant {fence} is out of date, {value} was here")
         return value
 
     def _catch_up(self) -> None:
-        """Reads what all have done since."""
+        """Applies the lines that any process has appended since the last time."""
         with self._reading:
-            came = self._whole_lines(self._upto)
-            self._upto += len(came)
-            own = f"{self._me}."
-            for line in _parse(came):
-                let_in = self._state.take(line)
+            data = self._whole_lines(self._offset)
+            self._offset += len(data)
+            own = f"{self._prefix}."
+            for line in _parse(data):
+                accepted = self._state.apply(line)
                 if line.id.startswith(own):
-                    self._answers[line.id] = let_in, self._state.value if let_in else self._state.highest
+                    self._answers[line.id] = accepted, self._state.value if accepted else self._state.highest
 
     def _whole_lines(self, start: int) -> bytes:
-        came = b""
-        while part := os.pread(self._file, 1 << 20, start + len(came)):
-            came += part
-        return came[: came.rfind(b"\n") + 1]
+        data = b""
+        while part := os.pread(self._file, 1 << 20, start + len(data)):
+            data += part
+        return data[: data.rfind(b"\n") + 1]
 
 
 def in_use() -> list[Resource]:
-    """Those that this process has, one for each file."""
+    """The resources of this process, one for each file."""
     return list({one.path: one for one in list(_alive.values())}.values())
 
 
@@ -242,6 +244,6 @@ def _parse(text: bytes) -> list[_Line]:
 
 
 def _fence_held() -> int | None:
-    """Of the calling thread's latest hold, also of one that is lost: `lock.fence` would raise then."""
+    """The fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
     holds = [record.of(thread_token()) for record in list(outliving) if isinstance(record, Holds)]
     return max((hold.fence for hold in holds if hold is not None), default=None)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server` whose disk may become slow: `python -m dthreading.testing.slow_disk --data-dir DIR OPTIONS`.
 
-Each write waits for as many seconds as a file beside DIR says at that moment; without one, for none. So a test sees
-what a replica does whose disk is busy, worn or far away. What is written is written.
+Each sync first sleeps for the number of seconds in a file beside DIR, if that exists. So a test sees how a replica
+behaves on a busy, worn or remote disk. No data is lost.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ __all__ = ["set_delay"]
 
 
 def set_delay(data_dir: Path, seconds: float) -> None:
-    """From now on each write there takes so much longer."""
+    """Delays each write to that directory by `seconds` from now on."""
     file = _file(data_dir)
     if seconds:
         written = file.with_suffix(".new")
         written.write_text(str(seconds))
-        written.replace(file)  # in one step: the replica may read it right now
+        written.replace(file)  # atomically: the replica may be reading it
     else:
         file.unlink(missing_ok=True)
 
@@ -37,7 +37,7 @@ def _main() -> int:
     if "--data-dir" not in sys.argv:
         return cli.main()  # it writes nothing
     file = _file(Path(sys.argv[sys.argv.index("--data-dir") + 1]))
-    sync = disk._sync_file  # noqa: SLF001 - what every write and every sync comes to
+    sync = disk._sync_file  # noqa: SLF001 - every write ends in this
 
     def sync_slowly(descriptor: int) -> None:
         with contextlib.suppress(FileNotFoundError):
@@ -45,7 +45,7 @@ def _main() -> int:
         sync(descriptor)
 
     disk._sync_file = sync_slowly  # type: ignore[misc]  # noqa: SLF001
-    direct.TRUSTED = frozenset()  # type: ignore[misc]  # there no sync would be needed
+    direct.TRUSTED = frozenset()  # type: ignore[misc]  # direct writes would need no sync
     return cli.main()
 
 

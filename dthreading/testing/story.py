@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What happened during a test, in order, and short enough to be read."""
+"""Formats the events of a test as a timeline that is short enough to read."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 __all__ = ["LAST_LINES", "Event", "tell"]
 
 LAST_LINES: Final = 20
-"""So much is shown of the end of a program's output: a traceback, as a rule."""
+"""How much of the end of a program's output is shown; enough for a traceback."""
 
 
 class Event(NamedTuple):
@@ -21,19 +21,19 @@ class Event(NamedTuple):
     who: str
     what: str
     routine: bool = False
-    """There may be thousands like it. Between two other events, only the first and the last of each party are told."""
+    """There may be thousands like it. Of a run of them, only each party's first and last are shown."""
 
 
 def tell(events: Iterable[Event], began: float) -> str:
-    """A line for each, with the seconds since `began`."""
-    told: list[Event] = []
+    """One line for each event, with the seconds since `began`."""
+    shown: list[Event] = []
     between: dict[str, list[Event]] = defaultdict(list)
 
     def shorten() -> None:
         for who, alike in between.items():
             if len(alike) > 3:
                 alike[1:-1] = [Event(alike[1].at, who, f"... {len(alike) - 2} more")]
-            told.extend(alike)
+            shown.extend(alike)
         between.clear()
 
     for event in sorted(events, key=_time):
@@ -41,10 +41,10 @@ def tell(events: Iterable[Event], began: float) -> str:
             between[event.who].append(event)
         else:
             shorten()
-            told.append(event)
+            shown.append(event)
     shorten()
-    width = max((len(event.who) for event in told), default=0)
-    return "\n".join(f"{one.at - began:7.2f} s  {one.who:{width}}  {one.what}" for one in sorted(told, key=_time))
+    width = max((len(event.who) for event in shown), default=0)
+    return "\n".join(f"{one.at - began:7.2f} s  {one.who:{width}}  {one.what}" for one in sorted(shown, key=_time))
 
 
 def _time(event: Event) -> float:

@@ -269,8 +269,8 @@ def test_a_run_whose_faults_cannot_be_had_fails(pytester: pytest.Pytester, fault
 
 SLOW_TO_SPEAK = """
 from dthreading.testing.machines import real_hosts
-say = real_hosts._say
-real_hosts._say = lambda process, line: (process.wait(), say(process, line))
+say = real_hosts._send
+real_hosts._send = lambda process, line: (process.wait(), say(process, line))
 """
 
 

@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group of real replicas that a test starts, harms and ends.
+"""A group of real replicas that a test starts, injects faults into, and stops.
 
     with Group(3) as group:
         os.environ.update(group.environment())      # from here on this process's primitives live there
         group.kill(group.leader())
 
 Each replica is a process on a port of this machine; `machines` has groups whose replicas have a machine each, so that
-the links between them can be cut. Whatever was started ends with the process that started it.
+the links between them can be cut. All processes are killed when the one that started them exits.
 """
 
-# ruff: noqa: ARG002 - a group without links is asked to cut them in the same words as one that has some
+# ruff: noqa: ARG002 - a group without links has the same methods as one with links
 
 from __future__ import annotations
 
@@ -28,23 +28,23 @@ from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
 from dthreading.testing import NotHere
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import READY_S, GroupSettings, Loopback, Replica, Site, surroundings
+from dthreading.testing.groups.replicas import READY_S, GroupSettings, Loopback, Replica, Site, replica_environment
 from dthreading.testing.slow_disk import set_delay
 from dthreading.wire.keys import make_keys
 
 __all__ = ["Group", "Replica", "ask_each", "until"]
 
 ANSWER_S: Final = 1.0
-"""For the answer of one replica, which may be paused or cut off."""
+"""The timeout for one replica's answer; the replica may be paused or cut off."""
 
-LOOK_S: Final = 0.02
-"""The interval of polling."""
+POLL_S: Final = 0.02
+"""The polling interval."""
 
 
 def ask_each(
     settings: config.Settings, servers: Sequence[str], question: str, about: tuple[object, ...], timeout_s: float
 ) -> list[Any]:
-    """What each replica answers to an operator's question; None for one that does not."""
+    """Sends an admin request to all servers at once. Returns their answers; None for each that gives none."""
 
     def ask(server: str) -> Any:
         try:
@@ -57,15 +57,15 @@ def ask_each(
 
 
 def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: float = READY_S) -> Any:
-    """Asks again and again until the answer is true, and returns that. An error of a connection counts as not yet; in
-    the end the logs are shown.
+    """Polls `condition` until it returns a true value, and returns that. A connection error counts as false. The
+    TimeoutError includes the logs of `replicas`.
     """
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         with contextlib.suppress(OSError, EOFError):
             if found := condition():
                 return found
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     logs = "\n".join(f"--- {replica.name}\n{replica.log()[-2000:]}" for replica in replicas)
     raise TimeoutError(f"not so after {timeout_s:g} s\n{logs}")
 
@@ -75,11 +75,11 @@ class Group:
 
     Args:
         size: 1, 3, 5 or 7.
-        memory: keep nothing on disk; then a replica that has ended does not come back.
+        memory: keep nothing on disk; then a replica that has exited cannot be restarted.
         options: further options of `dthreading-server`, for all of them.
         directory: where data, logs and the secret go; None: a temporary one, removed at the end.
         secret: whether the group has a secret.
-        keeper: the `Reaper` that ends the replicas; None: one of this group's own.
+        keeper: the `Reaper` that kills the replicas; None: one of this group's own.
 
     """
 
@@ -99,7 +99,7 @@ class Group:
             keeper=self.keeper,
             directory=directory,
             secret_file=directory / "secret",
-            environment=surroundings(),
+            environment=replica_environment(),
             options=tuple(options),
             memory=memory,
             has_secret=secret,
@@ -108,16 +108,16 @@ class Group:
         if secret:
             make_keys(self.terms.secret_file)
         self.replicas: list[Any] = []
-        self._left: list[Site] = []
-        """Where replicas were until others took their places."""
+        self._vacant: list[Site] = []
+        """The sites of replicas that were replaced or removed."""
         self._numbers = itertools.count(1)
         """A replica's number names its data directory, so none is given twice."""
         for _ in range(size):
             self._add()
-        self._usual = [[replica.site for replica in self.replicas]]
+        self._baselines = [[replica.site for replica in self.replicas]]
         """A stack of memberships; each test starts with the last one."""
         self.deeds: list[str] = []
-        """What the present test has done to them."""
+        """What the current test has done to the replicas."""
         self.terms.formed_with = self.address
 
     def __enter__(self) -> Self:
@@ -128,7 +128,7 @@ class Group:
         self.close()
 
     def open(self) -> None:
-        """Start all of them, and wait until each is ready."""
+        """Starts all replicas, and waits until each is ready."""
         try:
             self.start()
         except BaseException:
@@ -136,11 +136,11 @@ class Group:
             raise
 
     def close(self) -> None:
-        """Kill what runs and remove what was made."""
+        """Kills the replicas, and removes their files."""
         self.kill()
         for replica in self.replicas:
             replica.forget()
-        for site in (*self._left, *(replica.site for replica in self.replicas)):
+        for site in (*self._vacant, *(replica.site for replica in self.replicas)):
             site.close()
         self.keeper.close()
 
@@ -149,25 +149,25 @@ class Group:
         """Where data, logs and the secret are."""
         return self.terms.directory
 
-    # --- whom to ask
+    # --- queries
 
     @property
     def address(self) -> str:
-        """For clients, as DTHREADING_SERVERS takes it: all replicas that there are."""
+        """The addresses of all replicas, in the form of DTHREADING_SERVERS."""
         return ",".join(replica.address for replica in self.replicas)
 
     def environment(self, **more: str) -> dict[str, str]:
-        """What the environment of a client of this group has besides."""
+        """The environment variables that lead a client to this group."""
         return {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": str(self.terms.secret_file), **more}
 
     def ask(self, question: str, *about: object, timeout_s: float = ANSWER_S) -> list[tuple[Any, Any]]:
-        """An operator's question to all that run: each that answers, with its answer."""
+        """Sends an admin request to all running replicas. Returns (replica, answer) for each that answers."""
         asked = [replica for replica in self.replicas if replica.alive]
         answers = self._ask_each([replica.address for replica in asked], question, about, timeout_s)
         return [(replica, answer) for replica, answer in zip(asked, answers, strict=True) if answer is not None]
 
     def leader(self) -> Any:
-        """The replica that a majority of the members takes for the leader; None while there is none, or while it has
+        """The replica that a majority of the members reports as the leader. None while there is none, or while it has
         yet to apply what was logged before its election.
         """
         views = self.ask("status")
@@ -178,11 +178,11 @@ class Group:
         return None
 
     def wait_until_ready(self) -> Any:
-        """Until a majority has a leader, which this returns."""
+        """Waits until a majority has a leader, and returns that."""
         return self.until(self.leader)
 
     def until(self, condition: Callable[[], Any], timeout_s: float = READY_S) -> Any:
-        """Ask again and again until the answer is true, and return that."""
+        """Polls `condition` until it returns a true value, and returns that."""
         return until(condition, self.replicas, timeout_s)
 
     def find(self, replica: Any) -> Any:
@@ -207,22 +207,22 @@ class Group:
             self.put_back()
 
     def put_back(self) -> None:
-        """Restores the usual members, healthy and with a leader. If that fails, a new group takes their places."""
+        """Restores the baseline members, healthy and with a leader. If that fails, starts a new group there."""
         try:
             self.mend()
-            self._regain_members()
-            self.until(self._is_whole)
+            self._restore_members()
+            self.until(self._is_healthy)
         except (RuntimeError, TimeoutError):
-            self._begin_anew()
+            self._start_new_group()
         self.deeds.clear()
 
     def keep_members(self) -> None:
-        """The present members are the usual ones, until `drop_members`."""
-        self._usual.append([replica.site for replica in self.replicas])
+        """Makes the current members the baseline, until `drop_members`."""
+        self._baselines.append([replica.site for replica in self.replicas])
 
     def drop_members(self) -> None:
         """Undoes `keep_members`."""
-        self._usual.pop()
+        self._baselines.pop()
 
     def mend(self) -> None:
         """Heals all links and disks, starts all replicas, and waits for a leader."""
@@ -232,39 +232,39 @@ class Group:
         self.start()
         self.wait_until_ready()
 
-    # --- what happens to replicas
+    # --- faults of replicas
 
     def start(self, *replicas: Replica | str) -> None:
-        """Start these, and wait until each is ready."""
-        chosen = self._chosen("start", replicas, alive=False)
+        """Starts the replicas, and waits until each is ready."""
+        chosen = self._choose("start", replicas, alive=False)
         for replica in chosen:
             replica.start(wait=False)
         for replica in chosen:
             replica.wait_ready()
 
     def stop(self, *replicas: Replica | str) -> list[int]:
-        """Ask these to end (SIGTERM), and wait: their exit codes."""
-        return self._end("stop", signal.SIGTERM, replicas)
+        """Sends SIGTERM, waits, and returns the exit codes."""
+        return self._signal_and_wait("stop", signal.SIGTERM, replicas)
 
     def kill(self, *replicas: Replica | str) -> None:
-        """SIGKILL, at once to all of them: the power is gone."""
-        self._end("kill", signal.SIGKILL, replicas)
+        """Sends SIGKILL to all of them at once, as in a power failure."""
+        self._signal_and_wait("kill", signal.SIGKILL, replicas)
 
     def restart(self, *replicas: Replica | str) -> None:
-        """Stop those that run, and start all of these again."""
+        """Stops those that run, and starts all of them again."""
         chosen = [self.find(replica) for replica in replicas or self.replicas]
         if running := [replica for replica in chosen if replica.alive]:
             self.stop(*running)
         self.start(*chosen)
 
     def pause(self, *replicas: Replica | str) -> None:
-        """Stops them with SIGSTOP, without notice to anybody."""
-        for replica in self._chosen("pause", replicas, alive=True):
+        """Sends SIGSTOP."""
+        for replica in self._choose("pause", replicas, alive=True):
             replica.signal(signal.SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
-        """Continues them with SIGCONT."""
-        for replica in self._chosen("resume", replicas, alive=True):
+        """Sends SIGCONT."""
+        for replica in self._choose("resume", replicas, alive=True):
             replica.signal(signal.SIGCONT)
 
     def grow(self, n: int = 1) -> list[Any]:
@@ -273,23 +273,23 @@ class Group:
         added = [self._add(running) for _ in range(n)]
         self._note("add", added)
         for replica in added:
-            replica.start()  # one after the other, as members change
+            replica.start()  # members change one at a time
         return added
 
     def replace(self, replica: Replica | str) -> Any:
-        """Replaces this replica for good by a new one with an empty disk, and returns that. If this one has ended, the
-        new one takes its address. If it runs, it ends by itself once the new one is a member at another address, and
-        its address is reused next. So a client that once knew all addresses still finds the group.
+        """Replaces the replica by a new one with an empty disk, and returns that. If the old one has exited, the new
+        one takes its address. If it is running, it exits by itself once the new one is a member at another address, and
+        its address is the next to be reused. So a client that once knew all addresses still finds the group.
 
         Raises:
-            NotHere: it is the only one, so nobody would find the group later.
+            NotHere: it is the only replica, so clients would lose the group.
 
         """
         former = self.find(replica)
         others = [other for other in self.replicas if other is not former]
         if not others:
             raise NotHere("the only replica of a group is not replaced: start a group of 3")
-        leaves = former.alive  # and may have done so before the newcomer is ready
+        leaves = former.alive  # read now: it may exit before the newcomer is ready
         site = self._free_site() if leaves else former.site
         newcomer = self._replica(next(self._numbers), site, _addresses_of(others))
         newcomer.options = ("--replace", former.address)
@@ -297,7 +297,7 @@ class Group:
         self.deeds.append(f"replace {former.name} by {newcomer.name}")
         try:
             newcomer.start()
-            newcomer.options = ()  # another one may have that address when it is started again
+            newcomer.options = ()  # by its next start, another replica may have that address
             if leaves:
                 former.signal(signal.SIGCONT)
                 former.wait()
@@ -307,19 +307,19 @@ class Group:
         return newcomer
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
-        """Each write of that replica takes so much longer from now on; 0: as long as it takes."""
+        """Delays each write of that replica by `seconds` from now on; 0 ends that."""
         slowed = self.find(replica)
         set_delay(slowed.data, seconds)
         self.deeds.append(f"slow the disk of {slowed.name} by {seconds:g} s")
 
-    # --- what happens to the links between them
+    # --- faults of links
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
         """Cuts the links between replicas of different sides. A replica that is on no side reaches all."""
         self.need_links()
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
-        """Nothing gets from `source` to `target`; the other way is open."""
+        """Cuts the link from `source` to `target`, in that direction only."""
         self.need_links()
 
     def delay(self, seconds: float, jitter: float = 0.0, loss: float = 0.0) -> None:
@@ -334,25 +334,25 @@ class Group:
         )
 
     def heal(self) -> None:
-        """Restores all links, and resumes paused replicas. Ended ones are not restarted."""
+        """Restores all links, and resumes paused replicas. Does not restart those that have exited."""
         self.deeds.append("heal")
         for replica in self.replicas:
             if replica.alive:
                 replica.signal(signal.SIGCONT)
 
-    # --- back to the usual members
+    # --- restoring the baseline
 
-    def _regain_members(self) -> None:
-        usual = self._usual[-1]
-        for site in [site for site in usual if site in self._left]:
-            self._left.sort(key=lambda other: other is site)  # the last one is taken
-            self.replace(next(replica for replica in self.replicas if replica.site not in usual))
-        for extra in [replica for replica in self.replicas if replica.site not in usual]:
+    def _restore_members(self) -> None:
+        baseline = self._baselines[-1]
+        for site in [site for site in baseline if site in self._vacant]:
+            self._vacant.sort(key=lambda other: other is site)  # the last one is taken
+            self.replace(next(replica for replica in self.replicas if replica.site not in baseline))
+        for extra in [replica for replica in self.replicas if replica.site not in baseline]:
             self.until(functools.partial(self._is_removed, extra))
             self.replicas.remove(extra)
             self._retire(extra)
-        self.replicas.sort(key=lambda replica: usual.index(replica.site))
-        self._left.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
+        self.replicas.sort(key=lambda replica: baseline.index(replica.site))
+        self._vacant.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
 
     def _is_removed(self, replica: Replica) -> bool:
         answers = [answer for _, answer in self.ask("members.remove", replica.address)]
@@ -360,27 +360,27 @@ class Group:
             raise RuntimeError(refusals[0])
         return any(answer.get("done") for answer in answers)
 
-    def _is_whole(self) -> bool:
+    def _is_healthy(self) -> bool:
         views = [status for _, status in self.ask("status")]
         members = {replica.address for replica in self.replicas}
         agreed = all(view["leader"] == views[0]["leader"] and set(view["servers"]) == members for view in views)
         return len(views) == len(members) and agreed and bool(views[0]["leader"])
 
-    def _begin_anew(self) -> None:
+    def _start_new_group(self) -> None:
         for replica in self.replicas:
             self._retire(replica)
-        usual = self._usual[-1]
-        self._left = [site for site in self._left if site not in usual]
-        self.replicas[:] = [self._replica(next(self._numbers), site, "") for site in usual]
+        baseline = self._baselines[-1]
+        self._vacant = [site for site in self._vacant if site not in baseline]
+        self.replicas[:] = [self._replica(next(self._numbers), site, "") for site in baseline]
         self.terms.formed_with = self.address
         self.start()
-        self.until(self._is_whole)
+        self.until(self._is_healthy)
 
     def _retire(self, replica: Replica) -> None:
         if replica.alive:
             replica.kill()
         replica.forget()
-        self._left.append(replica.site)
+        self._vacant.append(replica.site)
 
     # --- inside
 
@@ -400,19 +400,19 @@ class Group:
         return replica
 
     def _free_site(self) -> Site:
-        return self._left.pop() if self._left else self._site(f"r{len(self.replicas) + 1}")
+        return self._vacant.pop() if self._vacant else self._site(f"r{len(self.replicas) + 1}")
 
-    def _chosen(self, deed: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
+    def _choose(self, action: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
         chosen = [self.find(one) for one in replicas] or [one for one in self.replicas if one.alive is alive]
-        self._note(deed, chosen)
+        self._note(action, chosen)
         return chosen
 
-    def _note(self, deed: str, replicas: Sequence[Replica]) -> None:
+    def _note(self, action: str, replicas: Sequence[Replica]) -> None:
         if replicas:
-            self.deeds.append(" ".join([deed, *(replica.name for replica in replicas)]))
+            self.deeds.append(" ".join([action, *(replica.name for replica in replicas)]))
 
-    def _end(self, deed: str, number: int, replicas: Sequence[Replica | str]) -> list[int]:
-        chosen = self._chosen(deed, replicas, alive=True)
+    def _signal_and_wait(self, action: str, number: int, replicas: Sequence[Replica | str]) -> list[int]:
+        chosen = self._choose(action, replicas, alive=True)
         for replica in chosen:
             replica.signal(number)
             replica.signal(signal.SIGCONT)
@@ -420,5 +420,5 @@ class Group:
 
 
 def _addresses_of(replicas: Sequence[Any]) -> str:
-    """Whom a newcomer asks to let it in: those that run."""
+    """The addresses of the running replicas, for a newcomer's `--join`."""
     return ",".join(replica.address for replica in replicas if replica.alive)

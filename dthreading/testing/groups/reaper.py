@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Processes and a folder that end with the process that made them, however that ends: also by SIGKILL.
+"""Kills child processes and removes a temporary folder when their owner exits, even by SIGKILL.
 
-A second process, the keeper, makes the folder and leads the process group in which all others are started. Once its
-parent is gone, it kills that group and those that it was told of, and removes the folder. Run as a program, this file
-is the keeper; it needs the standard library alone.
+A helper process makes the folder, and leads the process group in which the children are started. When its parent is
+gone, it kills that group and all other registered groups, and removes the folder. Run as a script, this file is that
+helper; it needs only the standard library.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from typing import Any, Final, Self
 
 __all__ = ["Reaper"]
 
-LOOK_S: Final = 0.5
-"""How often the keeper looks for its parent, whose forked children may hold the pipe open that ends otherwise."""
+POLL_S: Final = 0.5
+"""How often the helper checks for its parent. End of input is not enough: forked children may hold the pipe open."""
 
 REMOVALS_MAX: Final = 50
-"""So often it tries to remove the folder, in which processes may still be writing that were just killed."""
+"""How often it tries to remove the folder, to which processes that were just killed may still be writing."""
 
 
 class Reaper:
-    """Starts processes, and has a folder for them. A context manager that leaves nothing."""
+    """Starts processes, and has a folder for them. A context manager that cleans up both."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
@@ -40,7 +40,7 @@ class Reaper:
         assert self._process.stdout is not None
         self.folder = Path(os.fsdecode(self._process.stdout.readline().rstrip(b"\n")))
         self.group = self._process.pid
-        """The process group of all that is to end with us."""
+        """The id of the process group that is killed at the end."""
         self._end = weakref.finalize(self, _end, self._process, os.getpid())
 
     def __enter__(self) -> Self:
@@ -49,61 +49,61 @@ class Reaper:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def start(self, words: list[str], **options: Any) -> subprocess.Popen[Any]:
-        """A process that ends with us. Ctrl-C at the terminal is not meant for it. Options as for `Popen`."""
-        return subprocess.Popen(words, process_group=self.group, **options)
+    def start(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """Starts a process in that group, which Ctrl-C at the terminal does not reach. Options are as for `Popen`."""
+        return subprocess.Popen(command, process_group=self.group, **options)
 
-    def start_apart(self, words: list[str], **options: Any) -> subprocess.Popen[Any]:
-        """The same in a process group of its own, which may be signalled. `forget` it once that has ended."""
-        process = subprocess.Popen(words, process_group=0, **options)
-        self._tell(process.pid)
+    def start_apart(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """Starts a process in a group of its own, which can be signalled. Call `forget` once it has exited."""
+        process = subprocess.Popen(command, process_group=0, **options)
+        self._register(process.pid)
         return process
 
     def forget(self, process: subprocess.Popen[Any]) -> None:
-        """Its number may be given to a stranger now."""
-        self._tell(-process.pid)
+        """Unregisters the process group, whose id may be reused now."""
+        self._register(-process.pid)
 
     def close(self) -> None:
-        """All that was started is killed, and the folder removed, by the time this returns."""
+        """Kills all processes and removes the folder, and returns when that is done."""
         self._end()
 
-    def _tell(self, number: int) -> None:
+    def _register(self, number: int) -> None:
         assert self._process.stdin is not None
         os.write(self._process.stdin.fileno(), b"%d\n" % number)
 
 
-def _end(keeper: subprocess.Popen[bytes], owner: int) -> None:
-    assert keeper.stdin is not None
-    assert keeper.stdout is not None
-    keeper.stdin.close()
-    if os.getpid() == owner:  # else a forked child ends, which has only had a copy of the pipe
-        keeper.stdout.read()  # until nobody has its other end
-        keeper.wait()
-    keeper.stdout.close()
+def _end(helper: subprocess.Popen[bytes], owner: int) -> None:
+    assert helper.stdin is not None
+    assert helper.stdout is not None
+    helper.stdin.close()
+    if os.getpid() == owner:  # a forked child only closes its copy of the pipe
+        helper.stdout.read()  # until the helper has exited
+        helper.wait()
+    helper.stdout.close()
 
 
-def keep() -> None:
-    """What the keeper does."""
+def _main() -> None:
+    """The helper's main function."""
     parent = os.getppid()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     folder = tempfile.mkdtemp(prefix="dthreading-")
     os.write(1, os.fsencode(folder) + b"\n")
-    told = b""
+    received = b""
     while True:
-        if select.select([0], [], [], LOOK_S)[0]:
-            if not (came := os.read(0, 4096)):
+        if select.select([0], [], [], POLL_S)[0]:
+            if not (data := os.read(0, 4096)):
                 break
-            told += came
+            received += data
         elif os.getppid() != parent:
             break
-    last = {abs(number): number for number in map(int, told.split())}
+    last = {abs(number): number for number in map(int, received.split())}
     for apart in [number for number in last.values() if number > 0]:
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # it has exited
             os.killpg(apart, signal.SIGKILL)
     group = os.getpid()
     if os.fork():
-        while True:  # it has to be there as long as its group is to be killed by its number, and is killed with it
+        while True:  # keeps the group's id from being reused, until it is killed with the group
             signal.pause()
     os.setpgid(0, 0)
     os.killpg(group, signal.SIGKILL)
@@ -116,4 +116,4 @@ def keep() -> None:
 
 if __name__ == "__main__":
     with contextlib.suppress(BrokenPipeError):  # the parent was gone before it could read
-        keep()
+        _main()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica that a test starts and harms, and where it runs."""
+"""One replica process of a test, and the site where it runs."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.pipes import close_pipes
 from dthreading.wire.project_root import is_installed
 
-__all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "surroundings"]
+__all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "replica_environment"]
 
 READY_S: Final = 60.0
 """The timeout for anything that must happen: forty times what a start takes on an idle machine."""
 
 SOURCES: Final = Path(__file__).resolve().parents[3]
-"""Where both packages are."""
+"""The directory that holds both packages."""
 
 
-def surroundings() -> dict[str, str]:
-    """The environment of replicas: ours, plus PYTHONPATH for an uninstalled source tree. An installed one must not be
+def replica_environment() -> dict[str, str]:
+    """The environment for replicas: ours, plus PYTHONPATH for an uninstalled source tree. An installed one must not be
     added, or all of site-packages would come before the standard library.
     """
     outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
@@ -45,24 +45,24 @@ class Site:
         self.address = address
 
     def listening(self) -> AbstractContextManager[socket.socket | None]:
-        """The socket that the replica is to take; None: it makes its own, at the address."""
+        """The socket to pass to the replica; None if it binds the address itself."""
         return nullcontext()
 
-    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
-        """Run it. The options are those of `subprocess.Popen`."""
-        return keeper.start(words, **options)
+    def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """Starts a process there. The options are those of `subprocess.Popen`."""
+        return keeper.start(command, **options)
 
     def signal(self, process: subprocess.Popen[Any], number: int) -> None:
-        """Send it a signal."""
+        """Sends a signal to a process that `start` returned."""
         process.send_signal(number)
 
     def close(self) -> None:
-        """Give the address back."""
+        """Releases the address."""
 
 
 class Loopback(Site):
-    """A port of this machine: the system's choice, and ours until the end. A socket keeps it bound (with SO_REUSEPORT,
-    never listening, so it gets no connections), and each start hands a fresh one to the replica.
+    """A free port of this machine, reserved until `close`. A socket keeps it bound (with SO_REUSEPORT, never listening,
+    so it gets no connections), and each start passes a fresh socket to the replica.
     """
 
     def __init__(self, name: str) -> None:
@@ -98,18 +98,18 @@ class GroupSettings:
     formed_with: str = ""
     """The addresses of the first members."""
     database: str = ""
-    """Where the log is kept, if not by the replicas."""
+    """The `--database` that keeps the log; "" if the replicas do."""
 
 
 class Replica:
-    """One replica of a group: a site, a directory, and a process or none."""
+    """One replica of a group: a site, a data directory, and a process while it runs."""
 
     def __init__(self, terms: GroupSettings, number: int, site: Site, joins: str = "") -> None:
         self.terms = terms
         self.number = number
         self.site = site
         self.joins = joins
-        """The members that it asks to let it in; "" for one that the group is formed with."""
+        """The members that it asks to admit it; "" for a founding member."""
         self.options: tuple[str, ...] = ()
         self.program = "dthreading.testing.slow_disk"
         """The module that is run."""
@@ -123,7 +123,7 @@ class Replica:
 
     @property
     def name(self) -> str:
-        """That of its machine, where it has one of its own."""
+        """The name of its site: r1, r2, ..."""
         return self.site.name
 
     @property
@@ -133,7 +133,7 @@ class Replica:
 
     @property
     def alive(self) -> bool:
-        """Whether its process runs, or stands still."""
+        """Whether its process exists, running or paused."""
         return self.process is not None and self.process.poll() is None
 
     def log(self) -> str:
@@ -141,18 +141,18 @@ class Replica:
         return self.log_file.read_text(encoding="utf-8", errors="replace") if self.log_file.exists() else ""
 
     def start(self, *, wait: bool = True) -> Self:
-        """Start the process; with `wait`, until it says that it is ready."""
+        """Starts the process; with `wait`, waits until it reports that it is ready."""
         assert not self.alive, f"{self.name} runs already"
         self.forget()
         terms = self.terms
         with self.site.listening() as listening, self.log_file.open("a") as log:
-            words = [sys.executable, "-m", self.program]
-            words += ["--listen", self.address] if listening is None else ["--listen-fd", str(listening.fileno())]
-            words += ["--database", terms.database] if terms.database else self._keeping()
-            words += ["--secret-file", str(terms.secret_file)] if terms.has_secret else []
+            command = [sys.executable, "-m", self.program]
+            command += ["--listen", self.address] if listening is None else ["--listen-fd", str(listening.fileno())]
+            command += ["--database", terms.database] if terms.database else self._storage_options()
+            command += ["--secret-file", str(terms.secret_file)] if terms.has_secret else []
             self.process = self.site.start(
                 terms.keeper,
-                [*words, *terms.options, *self.options],
+                [*command, *terms.options, *self.options],
                 cwd=terms.directory,
                 env=terms.environment,
                 stdin=subprocess.DEVNULL,
@@ -165,15 +165,15 @@ class Replica:
             self.wait_ready()
         return self
 
-    def _keeping(self) -> list[str]:
+    def _storage_options(self) -> list[str]:
         """The options for its group and its storage."""
         terms = self.terms
-        words = ["--join", self.joins] if self.joins else []
-        words += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
-        return words + (["--memory"] if terms.memory else ["--data-dir", str(self.data)])
+        command = ["--join", self.joins] if self.joins else []
+        command += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
+        return command + (["--memory"] if terms.memory else ["--data-dir", str(self.data)])
 
     def wait_ready(self) -> None:
-        """Until it has said so: it listens and, where it joins a group, is a member."""
+        """Waits until it reports that it is ready: it listens and, if it joins a group, is a member."""
         assert self.process is not None
         assert self.process.stdout is not None
         with selectors.DefaultSelector() as selector:
@@ -186,21 +186,21 @@ class Replica:
             raise RuntimeError(f"{self.name} ended with code {code}\n{self.log()}")
 
     def forget(self) -> None:
-        """Leave nothing open of a process that has ended by itself."""
+        """Closes the pipes of a process that has exited by itself."""
         if self.process is not None:
             self.wait()
 
     def signal(self, number: int) -> None:
-        """Send a signal to the process."""
+        """Sends a signal to the process."""
         assert self.process is not None, f"{self.name} does not run"
         self.site.signal(self.process, number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait until it is gone."""
+        """Sends SIGKILL, and waits."""
         self.end(signal.SIGKILL)
 
     def stop(self) -> int:
-        """SIGTERM, and wait: the exit code."""
+        """Sends SIGTERM, waits, and returns the exit code."""
         return self.end(signal.SIGTERM)
 
     def end(self, number: int) -> int:
@@ -210,7 +210,7 @@ class Replica:
         return self.wait()
 
     def wait(self) -> int:
-        """Until the process has ended: its exit code."""
+        """Waits until the process has exited, and returns its exit code."""
         assert self.process is not None, f"{self.name} does not run"
         try:
             code = self.process.wait(READY_S)

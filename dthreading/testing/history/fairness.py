@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks first come, first served, as far as callers can tell: a call that was parked before another began must go
-first.
+"""Checks that waiters are served first come, first served: a call that was parked before another began goes first.
 
-Three signs that a later one went first, each beyond doubt:
+Each of these proves that the later call went first:
 
-1. The earlier one got nothing: it was still waiting, or gave up, after the later one had come back served.
-2. Both were granted a lock, and the fences say that the later one was first.
-3. Both took from a queue, and the later one got an item that had been put before the earlier one's was.
+1. The earlier one got nothing: it was still waiting, or gave up, after the later one had succeeded.
+2. Both were granted a lock, and the later one has the smaller fence.
+3. Both took from a queue, and the later one's item was put before the earlier one's.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ OPERATIONS = ("acquire", "put", "get")
 
 
 def check(name: str, calls: Sequence[Call]) -> None:
-    """Raises AssertionError where a waiter of that object was overtaken."""
+    """Raises AssertionError if a waiter of that object was overtaken."""
     puts = {freeze(call.argument(0, None)): call for call in calls if call.operation == "put"}
     repeated = len(puts) != sum(call.operation == "put" for call in calls)
     for operation in OPERATIONS:
@@ -50,7 +49,7 @@ def _overtaken(earlier: Call, later: Call, puts: dict[Any, Call]) -> str | None:
     if not _served(later):
         return None
     if earlier.outcome is Outcome.UNKNOWN:
-        return None  # when it stopped waiting nobody can tell
+        return None  # it is not known when it stopped waiting
     if not _served(earlier):
         gone = earlier.end < later.end
         return None if gone else "who had waited before got nothing, and who came later was served"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records what a program asked of locks and queues and what it was told, and judges whether that could have been.
+"""Records the calls that a program makes to locks and queues, and checks them for linearizability.
 
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))     # use it in as many threads as you like
@@ -8,9 +8,9 @@
     history.check()                  # AssertionError, naming the calls, if no order of them explains what was seen
     Path("kept.json").write_text(history.to_json())
 
-The judgement (`linearizability`) trusts nothing of the replicas: its models say what `threading` and `queue` do. A
-simulator, or a program with clients of its own, tells the history itself: `invoke`, then `returned` or `raised`, or
-`unknown`, `lost` or `gave_up`.
+The check shares no code with the replicas: its models describe what `threading` and `queue` do. A simulator, or a
+program with clients of its own, reports calls itself: `invoke`, then `returned`, `raised`, `unknown`, `lost` or
+`gave_up`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dthreading.testing.history.report import describe
 __all__ = ["History", "Undecided"]
 
 if TYPE_CHECKING:
-    from dthreading.testing.history.watching import ThisProcess
+    from dthreading.testing.history.watching import Watcher
 
 T = TypeVar("T")
 
@@ -46,8 +46,7 @@ class Undecided(Exception):
 
 
 class History(Recording):
-    """What happened, call by call, with the verdict on it. All threads may record at once: each step is one atomic
-    operation.
+    """A record of calls, and the checks on it. All threads may record at once.
 
     Args:
         process: what this process is called in its own calls.
@@ -58,28 +57,28 @@ class History(Recording):
 
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
         super().__init__(process, journal)
-        self._here: ThisProcess | None = None
+        self._watcher: Watcher | None = None
 
     def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
-        """`proxy`, recording all that is asked of it by whoever uses what this returns.
+        """Returns a wrapper of `proxy` that records every call made through it.
 
         Args:
             proxy: a lock, condition, queue ... of `dthreading`, or the standard library's own.
             name: what to call it; by default its own name.
             made_with: the model's arguments, as `declare` takes them. By default they are read off the object as it is
-                now; of one that other processes use already they have to be given.
+                now; give them for an object that other processes already use.
 
         """
-        from dthreading.testing.history.watching import ThisProcess  # noqa: PLC0415 - only this needs a client
+        from dthreading.testing.history.watching import Watcher  # noqa: PLC0415 - only this needs a client
 
-        if self._here is None:
-            self._here = ThisProcess(self)
-        return cast("T", self._here.watch(proxy, name, made_with))  # it has the methods of what it wraps
+        if self._watcher is None:
+            self._watcher = Watcher(self)
+        return cast("T", self._watcher.watch(proxy, name, made_with))  # it has the methods of what it wraps
 
-    # --- judging
+    # --- checking
 
     def check(self, *, settled: bool = False, configurations_max: int = CONFIGURATIONS_MAX) -> None:
-        """Whether each object's calls have an order that explains every answer.
+        """Checks that each object's calls have an order that explains every answer.
 
         Args:
             settled: the program has ended or is idle, so every call that still waits must be unable to go on. This
@@ -105,16 +104,16 @@ class History(Recording):
     def judge(
         self, name: str, *, configurations_max: int = CONFIGURATIONS_MAX, settled: bool = False
     ) -> tuple[list[Call], Finding]:
-        """The calls of one object (a lock with all conditions over it), and what the search says of them."""
+        """The calls of one object (a lock with all its conditions), and the result of the search for their order."""
         kind, arguments = self.objects[name]
         calls = self.calls_of(name)
         return calls, search(MODELS[kind](*arguments), calls, most=configurations_max, settled=settled)
 
     def check_fairness(self) -> None:
-        """Whether waiters were served in the order in which they had been told that they wait (`parked`).
+        """Checks that waiters were served in the order in which they were `parked`.
 
         Raises:
-            AssertionError: one who came later went first, and nothing explains it.
+            AssertionError: a later call overtook a waiter.
 
         """
         for name in self.objects:
@@ -137,7 +136,7 @@ class History(Recording):
         return list(roots)
 
     def _check_fences(self) -> None:
-        """A fence belongs to one grant, whatever the lock: a thread's deeper acquires repeat their own."""
+        """Checks that no fence was granted twice, across all locks. A reentrant acquire repeats its own."""
         owners: dict[int, Call] = {}
         for call in self.calls:
             if call.fence is not None:
@@ -146,10 +145,10 @@ class History(Recording):
                 if owner is not call and not (same and self.objects[call.object][0] != "Lock"):
                     raise AssertionError(f"one fence was given twice:\n    {owner}\n    {call}")
 
-    # --- keeping
+    # --- storing
 
     def to_json(self) -> str:
-        """The whole history, to be kept as a test: the same text for the same history."""
+        """The whole history as JSON, for instance to keep as a regression test. Equal histories give equal text."""
         objects = {name: [kind, *map(to_plain, arguments)] for name, (kind, arguments) in self.objects.items()}
         rows = ",\n  ".join(json.dumps(to_row(call)) for call in self.calls)
         head = f'"version": {VERSION},\n "process": {json.dumps(self.process)},\n "objects": {json.dumps(objects)}'
@@ -160,7 +159,7 @@ class History(Recording):
         """The inverse of `to_json`.
 
         Raises:
-            ValueError: it is none, or one of another version.
+            ValueError: the text is not a history of this version.
 
         """
         document = json.loads(text)
@@ -172,11 +171,10 @@ class History(Recording):
 
     @classmethod
     def from_journal(cls, path: str | os.PathLike[str]) -> History:
-        """The history in the journal of a process that has ended. Its last session ends at some time after its last
-        entry.
+        """Reads the journal of a process that has exited. Its last session ends at some time after its last entry.
 
         Raises:
-            ValueError: the file is no journal.
+            ValueError: the file is not a journal.
 
         """
         whole_lines, _, _ = Path(path).read_text(encoding="utf-8").rpartition("\n")  # the last may be truncated
@@ -209,9 +207,9 @@ class History(Recording):
 
     @classmethod
     def merged(cls, histories: Iterable[History]) -> History:
-        """One history of several, each recorded in a process of its own, by their times (`at`).
+        """Merges histories of several processes by the times of their calls (`at`).
 
-        Their clocks must be one: `time.monotonic` of one machine. What has the same time counts as overlapping.
+        They must share a clock: `time.monotonic` of one machine. Calls with equal times count as overlapping.
         """
         merged = cls("merged")
         events: list[tuple[float, int, Call, str]] = []

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One recorded call: who asked what of which object, from when to when, and what came of it. And its form in JSON.
+"""One recorded call, with its caller, object, interval and outcome; and its form in JSON.
 
-Positions, not times, say what came before what: the recorder numbers everything that happens, a call's beginning before
-the call is made and its end after it has come back. So of two calls one precedes the other only where it truly did.
-Times (`at`) are for people.
+Positions, not times, give the order. The recorder numbers a call's beginning before the call is made, and its end after
+it has returned. So one call precedes another in the history only if it really did. Times (`at`) are for people, and for
+merging histories.
 """
 
 from __future__ import annotations
@@ -27,26 +27,25 @@ __all__ = [
 ]
 
 SESSION_ENDED: Final = "session ended"
-"""The operation of a session's end. It may take effect at any moment after it was called: a lease runs out when it
-does."""
+"""The operation for the end of a session. It may take effect at any later moment, as a lease may expire at any."""
 
 UNDO: Final = "undo"
-"""The operation that takes back what a call that was given up may have been granted."""
+"""The operation that gives back whatever an abandoned call was granted."""
 
 
 class Outcome(Enum):
     """What is known of a call's end."""
 
     OPEN = "open"
-    """It has not come back. It may have taken effect, may do so, or never."""
+    """It has not returned. It may have taken effect, or do so later, or never."""
     RETURNED = "returned"
     RAISED = "raised"
     UNKNOWN = "unknown"
-    """It came back, or its caller has gone, without a verdict: as OPEN, but nobody waits for its end any more."""
+    """It ended without a definite answer, or its caller is gone: like OPEN, but nothing waits for it any more."""
 
 
 class Error(NamedTuple):
-    """What a call raises, in a model: the name of the exception's class."""
+    """An exception as the answer of a model, by the name of its class."""
 
     name: str
 
@@ -58,9 +57,9 @@ class Call:
     number: int
     process: str
     session: str
-    """What ends when the process, or its lease, does: what it held is free after that."""
+    """The session that made the call. What it holds is freed when the process exits or its lease expires."""
     thread: str
-    """Who owns an RLock, within the session."""
+    """Identifies the owner of an RLock within the session."""
     object: str
     operation: str
     arguments: tuple[Any, ...]
@@ -68,17 +67,17 @@ class Call:
     at: float | None = None
     outcome: Outcome = Outcome.OPEN
     value: Any = None
-    """What it returned; of RAISED and UNKNOWN the name of the exception's class."""
+    """What it returned; for RAISED and UNKNOWN, the name of the exception's class."""
     returned: int | None = None
     returned_at: float | None = None
     parked: int | None = None
-    """When its caller had heard that it waits in line."""
+    """The position at which its caller learned that it is in the wait queue."""
     after: int | None = None
-    """It takes effect only after that call has."""
+    """The number of a call that must take effect first."""
 
     @property
     def is_settled(self) -> bool:
-        """Whether its outcome is known, so that it has taken effect exactly once, before it came back."""
+        """Whether its outcome is known, so that it took effect exactly once, before it returned."""
         return self.outcome is Outcome.RETURNED or self.outcome is Outcome.RAISED
 
     @property
@@ -101,7 +100,7 @@ class Call:
         return True
 
     def argument(self, position: int, default: Any) -> Any:
-        """The argument at that position, or what stands for one that was left out."""
+        """The argument at that position; `default` if it was left out."""
         return self.arguments[position] if len(self.arguments) > position else default
 
     def __str__(self) -> str:
@@ -139,10 +138,10 @@ def freeze(value: Any) -> Any:
 
 
 def to_plain(value: Any) -> Any:
-    """As JSON has it: what JSON would change is wrapped in a dictionary with one key that names its type.
+    """The value for JSON. A type that JSON would change is wrapped in a dictionary whose one key names the type.
 
     Raises:
-        TypeError: of a value that has no such form, so that the history could not be read back as it was.
+        TypeError: the value has no such form, so the history could not be read back unchanged.
 
     """
     match value:
@@ -174,7 +173,7 @@ def from_plain(value: Any) -> Any:
 
 
 def to_row(call: Call) -> dict[str, Any]:
-    """The whole call as JSON has it."""
+    """The call as a JSON object."""
     plain = {one.name: getattr(call, one.name) for one in fields(Call)}
     plain |= {"outcome": call.outcome.value, "value": to_plain(call.value)}
     plain["arguments"] = [to_plain(argument) for argument in call.arguments]
@@ -184,5 +183,5 @@ def to_row(call: Call) -> dict[str, Any]:
 def from_row(row: dict[str, Any]) -> Call:
     """The inverse of `to_row`."""
     arguments = tuple([from_plain(argument) for argument in row.get("arguments", ())])
-    told = {"arguments": arguments, "outcome": Outcome(row["outcome"]), "value": from_plain(row.get("value"))}
-    return Call(**{**row, **told})
+    decoded = {"arguments": arguments, "outcome": Outcome(row["outcome"]), "value": from_plain(row.get("value"))}
+    return Call(**{**row, **decoded})

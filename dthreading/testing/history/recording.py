@@ -44,7 +44,7 @@ class Recording:
     # --- recording
 
     def declare(self, object: str, kind: str, *arguments: Any) -> None:
-        """Say what `object` is: a class of `threading` or `queue` by name, and what it was made with.
+        """Declares what `object` is: the name of a class of `threading` or `queue`, and its arguments.
 
         Args:
             object: its name in the calls.
@@ -69,22 +69,22 @@ class Recording:
         *,
         thread: str = "",
     ) -> Call:
-        """A call begins. What this returns names it from here on.
+        """Records the beginning of a call. Pass the result to the method that records its end.
 
         Args:
-            process: who calls; a session of its own, until `session_lost`.
+            process: the caller, which has one session until `session_lost`.
             object: one that was declared.
             operation: the method's name, with its arguments by position as the user gave them.
             arguments: likewise.
             at: when, for people to read.
-            thread: which thread of the process; only one call at a time is made by each.
+            thread: which thread of the process; each makes one call at a time.
 
         """
         position = next(self._positions)
         session = self.session_of(process)
         call = Call(next(self._numbers), process, session, thread, object, operation, arguments, position, at)
         self.calls.append(call)
-        self._keep(call)
+        self._write_call(call)
         return call
 
     def forget(self, call: Call) -> None:
@@ -92,7 +92,7 @@ class Recording:
         self.calls.remove(call)
         self._write(lambda: {"forget": call.number})
 
-    def _keep(self, call: Call) -> None:
+    def _write_call(self, call: Call) -> None:
         self._write(lambda: to_row(call))
 
     def _write(self, row: Callable[[], dict[str, Any]]) -> None:
@@ -106,12 +106,12 @@ class Recording:
         return str(arguments[0]) if kind == "Condition" else name
 
     def session_of(self, process: str) -> str:
-        """What the present session of `process` is called."""
+        """The name of the current session of `process`."""
         life = self._lives[process]
         return f"{process}, life {life + 1}" if life else process
 
     def parked(self, call: Call) -> None:
-        """The caller was told that it stands in line."""
+        """Records that the caller has learned that it is in the wait queue."""
         call.parked = next(self._positions)
 
     def returned(self, call: Call, value: Any = None, at: float | None = None, *, session: str | None = None) -> None:
@@ -127,46 +127,48 @@ class Recording:
         self._end(call, Outcome.RAISED, at)
 
     def unknown(self, call: Call, at: float | None = None, *, error: str | None = None) -> None:
-        """It ended without a verdict: it has taken effect, or may still do so, or never. `error` is what said so."""
+        """Records that the call ended without a definite answer, by the exception `error`. It may have taken effect, or
+        do so later, or never.
+        """
         call.value = error
         self._end(call, Outcome.UNKNOWN, at)
 
     def lost(self, call: Call, at: float | None = None) -> None:
-        """It ended without a verdict because its session was lost."""
+        """Records that the call ended without a definite answer because its session was lost."""
         if call.session == self.session_of(call.process):
             self.session_lost(call.process, at)
         self.unknown(call, at)
 
     def gave_up(self, call: Call, at: float | None = None) -> None:
-        """It ended without a verdict, and what it may be granted yet is given back: `acquire` over its patience."""
+        """Records that the caller abandoned the call, and that whatever it is granted is given back."""
         self.unknown(call, at)
         undo = self.invoke(call.process, call.object, UNDO, (call.number,), at, thread=call.thread)
         undo.session, undo.after, undo.outcome = call.session, call.number, Outcome.UNKNOWN
-        self._keep(undo)
+        self._write_call(undo)
 
     def _end(self, call: Call, outcome: Outcome, at: float | None, session: str | None = None) -> None:
         call.returned_at = at
         if outcome is not Outcome.UNKNOWN:
             session = session or self.session_of(call.process)
             if call.session != session:
-                # Its session was lost while it was under way, and it was asked again: once in each.
+                # Its session was lost meanwhile and it was retried, so it may take effect once in each session.
                 number = next(self._numbers)
                 former = replace(call, number=number, outcome=Outcome.UNKNOWN, value=None)
                 self.calls.append(former)
-                self._keep(former)
+                self._write_call(former)
                 call.session = session
             call.returned = next(self._positions)
         call.outcome = outcome
-        self._keep(call)
+        self._write_call(call)
 
     def session_lost(self, process: str | None = None, at: float | None = None, *, since: int | None = None) -> None:
-        """From here on the group may end the session of `process`, and give what it holds to others: the process was
-        killed, or its lease has run out by its own clock. Whatever it calls after this it calls in a new session.
+        """Records that the group may end the session of `process` from now on, and give what it holds to others: the
+        process was killed, or its lease has expired by its own clock. Its later calls belong to a new session.
 
         Args:
-            process: whose; this one's if left out.
+            process: by default this one.
             at: when, for people to read.
-            since: from which position on, where that lies further back.
+            since: an earlier position from which this holds.
 
         """
         process = self.process if process is None else process
@@ -174,17 +176,16 @@ class Recording:
         ending.outcome = Outcome.UNKNOWN
         if since is not None:
             ending.called = since
-        self._keep(ending)
+        self._write_call(ending)
         self._lives[process] += 1
 
     def session_lost_since(self) -> None:
-        """The present session of this process is lost, and the group may have ended it at any moment since it last
-        heard of it: surely after the beginning of the last call that came back. (Not after its end: the answer may have
-        lain here for long, as in a process that was stopped.)
+        """Records that this process has lost its session at an unknown time after the beginning of its last answered
+        call. (Not after that call's end: the answer may have lain unread for long, as in a stopped process.)
         """
         label = self.session_of(self.process)
         own = [call for call in self.calls if call.session == label and call.operation != SESSION_ENDED]
-        heard = [call for call in own if call.is_settled] or own[:1]
-        last = max(heard, key=lambda call: call.called, default=None)
-        if last is not None:  # else it has asked for nothing, so nothing ends with it
+        answered = [call for call in own if call.is_settled] or own[:1]
+        last = max(answered, key=lambda call: call.called, default=None)
+        if last is not None:  # a session without calls holds nothing
             self.session_lost(at=last.at, since=last.called)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a reader is shown of a history that no order explains."""
+"""Formats the error message for a history that is not linearizable."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from dthreading.testing.history.recorded import Call
 __all__ = ["describe"]
 
 CALLS_SHOWN_MAX: Final = 40
-"""The latest ones; what went before them seldom matters, and a page is what is read."""
+"""Only the latest calls are shown: earlier ones seldom matter, and the message should fit on a page."""
 
 
 def describe(name: str, made: tuple[str, tuple[Any, ...]], calls: Sequence[Call], finding: Finding) -> str:
-    """The shortest beginning of the history that has no order, latest calls last."""
+    """Describes the shortest prefix of the history that has no order, latest calls last."""
     kind, arguments = made
     what = f"{kind}({', '.join(map(repr, arguments))}) {name!r}"
     if finding.culprit is None:

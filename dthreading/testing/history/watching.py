@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stand-ins for locks and queues that record what is asked of them, by whichever thread, and what came of it."""
+"""Wrappers of locks and queues that record each call and its outcome in a history."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dthreading.testing.history.recorded import Call
     from dthreading.testing.history.recording import Recording
 
-__all__ = ["ThisProcess", "Watched"]
+__all__ = ["Watched", "Watcher"]
 
 METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "acquire": (("blocking", True), ("timeout", None)),
@@ -44,37 +44,37 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "full": (),
     "shutdown": (("immediate", False),),
 }
-"""By name, the parameters with their defaults: a call is recorded by position."""
+"""The parameters of each method, with their defaults: arguments are recorded by position."""
 
 READS: Final = ("n_waiting", "broken", "parties", "unfinished_tasks", "is_shutdown", "maxsize")
 """Attributes that are recorded as calls when they are read."""
 
-OF_THE_CALLER: Final = (TypeError, ValueError, OverflowError, AttributeError, NotImplementedError)
-"""Errors in the arguments: the object was never asked. (But for those that the object itself answers.)"""
+ARGUMENT_ERRORS: Final = (TypeError, ValueError, OverflowError, AttributeError, NotImplementedError)
+"""Errors in the arguments, for which the call never reached the object; except for those in OBJECT_ERRORS."""
 
-NEVER_ASKED_AGAIN: Final = frozenset({"release", "notify", "notify_all"})
-"""What ends with its session: it was answered in the one that it was asked in, whatever has become of that since."""
+NEVER_RETRIED: Final = frozenset({"release", "notify", "notify_all"})
+"""Operations that are not retried in a new session, so their answer belongs to the session that began them."""
 
-IN_VAIN: Final = frozenset({"Empty", "Full", "BrokenBarrierError", "TimeoutError"})
-"""Errors of those who have waited in vain."""
+TIMEOUT_ERRORS: Final = frozenset({"Empty", "Full", "BrokenBarrierError", "TimeoutError"})
+"""The errors of a wait that has timed out."""
 
-LIMITS: Final = {"acquire": 1, "get": 1, "put": 2, "wait": 0}
-"""Where the timeout stands among the arguments; that of `within` is not among them."""
+TIMEOUT_POSITIONS: Final = {"acquire": 1, "get": 1, "put": 2, "wait": 0}
+"""The position of the timeout among the arguments. That of `within` is not among them."""
 
-UNSEEN: Final = frozenset({"__iter__"})
-"""Methods of users' classes that are not recorded: what they return can be read once."""
+UNRECORDED: Final = frozenset({"__iter__"})
+"""Methods of users' classes that are not recorded, because their result can be read only once."""
 
-ANSWERED: Final = frozenset({("release", "ValueError"), ("task_done", "ValueError")})
+OBJECT_ERRORS: Final = frozenset({("release", "ValueError"), ("task_done", "ValueError")})
 
 
 class Watched:
     """Wraps a primitive, and records its methods. `watched` is the primitive itself, which a Condition needs."""
 
-    _own: ClassVar = frozenset({"watched", "_here", "_name"})
+    _own: ClassVar = frozenset({"watched", "_watcher", "_name"})
 
-    def __init__(self, here: ThisProcess, proxy: Any, name: str) -> None:
+    def __init__(self, watcher: Watcher, proxy: Any, name: str) -> None:
         self.watched = proxy
-        self._here = here
+        self._watcher = watcher
         self._name = name
 
     def __getattr__(self, attribute: str) -> Any:
@@ -82,7 +82,7 @@ class Watched:
             method = getattr(self.watched, attribute)
             return lambda *given, **named: self._call(method, attribute, given, named)
         if attribute in {"reader", "writer"}:
-            return WatchedSide(self._here, getattr(self.watched, attribute), self._name)
+            return WatchedSide(self._watcher, getattr(self.watched, attribute), self._name)
         if attribute in READS:
             return self._record(self._name, attribute, (), lambda: getattr(self.watched, attribute))
         return getattr(self.watched, attribute)
@@ -96,19 +96,18 @@ class Watched:
             setattr(self.watched, attribute, value)
 
     def put_nowait(self, item: Any) -> None:
-        """Recorded as the put that it is."""
+        """Recorded as a `put`."""
         self.put(item, False)
 
     def get_nowait(self) -> Any:
-        """Recorded as the get that it is."""
+        """Recorded as a `get`."""
         return self.get(False)
 
     def wait(self, timeout: float | None = None) -> Any:
-        """Of a Condition, Event or Barrier."""
         return self._record(self._name, "wait", (timeout,), lambda: self.watched.wait(timeout))
 
     def wait_for(self, predicate: Callable[[], Any], timeout: float | None = None) -> Any:
-        """Made of waits, which are what is recorded."""
+        """Recorded as the calls of `wait` that it consists of."""
         end = None if timeout is None else time.monotonic() + timeout
         result = predicate()
         while not result:
@@ -152,7 +151,7 @@ class Watched:
         rest = [named.get(parameter, default) for parameter, default in METHODS[name][len(given) :]]
         while rest and rest[-1] is None:
             rest.pop()
-        target = self._here.history.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
+        target = self._watcher.history.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
         record = self._record_ahead if name == "release" else self._record
         return record(target, name, (*given, *rest), lambda: method(*given, **named))
 
@@ -160,32 +159,31 @@ class Watched:
         """Records a call that may return before the log has it. A read in the same session, ordered after it, marks its
         end.
         """
-        here = self._here
         session = runtime.client().session if isinstance(self.watched, Proxy) else 0
-        call, _ = here.run(target, operation, arguments, make)
+        call, _ = self._watcher.run(target, operation, arguments, make)
         if session and not self._is_logged(session):
-            lost = LockLost if operation in NEVER_ASKED_AGAIN else OutcomeUnknown
-            here.failed(call, lost("its session ended on the way"))
+            lost = LockLost if operation in NEVER_RETRIED else OutcomeUnknown
+            self._watcher.failed(call, lost("its session ended on the way"))
         else:
-            here.returned(call, None)
+            self._watcher.returned(call, None)
 
     def _is_logged(self, session: int) -> bool:
         proxy = self.watched
-        looked = isinstance(proxy, Local) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any look
-        return looked and runtime.client().session == session
+        was_read = isinstance(proxy, Local) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any read will do
+        return was_read and runtime.client().session == session
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
-        call, value = self._here.run(target, operation, arguments, make)
-        self._here.returned(call, value, self._hold() if operation == "acquire" and value is True else None)
+        call, value = self._watcher.run(target, operation, arguments, make)
+        self._watcher.returned(call, value, self._hold() if operation == "acquire" and value is True else None)
         return value
 
     def _hold(self) -> Hold | None:
-        """What this thread has just been granted, of a lock of ours."""
+        """The hold that this thread has just been granted; None for a lock of the standard library."""
         lock = getattr(self.watched, "_lock", self.watched)
         if not hasattr(lock, "_proxy_holds"):
             return None
-        lock._proxy_holds.count_anew()  # noqa: SLF001 - as `fence` does: each hold is to have one of its own
-        hold: Hold | None = lock._proxy_holds.of(runtime.thread_token())  # noqa: SLF001 - `fence` is anybody's
+        lock._proxy_holds.count_anew()  # noqa: SLF001 - as `fence` does, so that each hold has its own
+        hold: Hold | None = lock._proxy_holds.of(runtime.thread_token())  # noqa: SLF001 - `fence` may be another's
         return hold
 
 
@@ -193,11 +191,10 @@ class WatchedSide(Watched):
     """Wraps a side of a ReadWriteLock. Its calls are recorded as the lock's, with the side as their last argument."""
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> Any:
-        """Recorded with all its arguments."""
         return self._record(self._name, "acquire", (blocking, timeout), lambda: self.watched.acquire(blocking, timeout))
 
     def release(self) -> None:
-        """It returns when the log has it."""
+        """Unlike the release of a plain lock, it returns only when the log has it."""
         self._record(self._name, "release", (), self.watched.release)
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
@@ -208,15 +205,15 @@ class WatchedSide(Watched):
         return level if level.fence else None
 
 
-def recorded(here: ThisProcess, proxy: Shared, name: str) -> Shared:
+def recorded(watcher: Watcher, proxy: Shared, name: str) -> Shared:
     """Records an object of a user's class, all of whose calls go through `_shared_call`."""
 
     def shared_call(self: Shared, method: Method, values: list[Any], seconds: float | None = None) -> Any:
         make = functools.partial(cls._shared_call, self, method, values, seconds)
-        if method.name in UNSEEN:
+        if method.name in UNRECORDED:
             return make()
-        call, answer = here.run(name, method.name, tuple(values), make)
-        here.returned(call, None if answer is self else answer)
+        call, answer = watcher.run(name, method.name, tuple(values), make)
+        watcher.returned(call, None if answer is self else answer)
         return answer
 
     cls = type(proxy)
@@ -224,21 +221,21 @@ def recorded(here: ThisProcess, proxy: Shared, name: str) -> Shared:
     return proxy
 
 
-class ThisProcess:
-    """What a history knows of the process that records it: its objects, threads and sessions."""
+class Watcher:
+    """Records the calls of this process, and notices when its session changes."""
 
     def __init__(self, history: Recording) -> None:
         self.history = history
         self._proxies: list[tuple[str, Any]] = []
         self._session = 0
-        """The present one; 0: there is none, or it is lost."""
+        """The id of the current session; 0 if there is none or it is lost."""
         self._latest = 0
-        self._reconfiguration = threading.RLock()  # a finalizer may make a call in the middle of it
+        self._session_lock = threading.RLock()  # a finalizer may make a call in the middle of it
         self._labels: dict[int, str] = {}
-        """By the group's number of a session, what the history calls it."""
+        """By session id, the session's name in the history."""
 
     def watch(self, proxy: Any, name: str | None, made_with: tuple[Any, ...] | None) -> Any:
-        """`proxy` with a recorder in front, declared in the history. See `History.watch`."""
+        """See `History.watch`."""
         kind = kind_of(proxy)
         name = name or getattr(proxy, "name", None) or f"{kind} {len(self.history.objects) + 1}"
         if isinstance(proxy, Shared):
@@ -259,7 +256,7 @@ class ThisProcess:
 
     def run(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> tuple[Call, Any]:
         """Makes a call, and records its beginning and any exception. The caller records the result, by `returned`."""
-        self._see()
+        self._notice_new_session()
         thread = str(runtime.thread_token())
         call = self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
         try:
@@ -269,79 +266,79 @@ class ThisProcess:
             raise
 
     def returned(self, call: Call, value: Any, hold: Hold | None = None) -> None:
-        """It came back, with that hold if it was an acquire of ours."""
-        self._see()
-        if value is False and self._is_without_verdict(call):
-            self._ends_without_verdict(call, time.monotonic())
+        """Records the result; `hold` is that of a successful acquire."""
+        self._notice_new_session()
+        if value is False and self._may_be_unanswered(call):
+            self._record_unanswered(call, time.monotonic())
         elif hold is None:
-            session = call.session if call.operation in NEVER_ASKED_AGAIN else None
+            session = call.session if call.operation in NEVER_RETRIED else None
             self.history.returned(call, value, time.monotonic(), session=session)
         else:
             self.history.returned(call, hold.fence, time.monotonic(), session=self._labels.get(hold.session))
 
     def failed(self, call: Call, error: BaseException) -> None:
-        """It raised."""
+        """Records an exception."""
         now = time.monotonic()
         if isinstance(error, LockLost | OutcomeUnknown):
-            # It may be about what a former session had, and then the present one goes on.
+            # The error may concern a former session, while the current one goes on.
             if self._session and not runtime.client().holds_are_valid(self._session):
-                self._lost()
+                self._record_lost_session()
             self.history.unknown(call, now, error=type(error).__name__)
         elif isinstance(error, GroupUnreachable):
             self.history.unknown(call, now, error=type(error).__name__)
         elif not isinstance(error, Exception):
-            self._ends_without_verdict(call, now)
-        elif self._is_of_the_caller(call, error):
+            self._record_unanswered(call, now)
+        elif self._is_argument_error(call, error):
             self.history.forget(call)
         else:
-            self._see()
-            with self._reconfiguration:  # another thread may be about to notice that the session is lost
-                if type(error).__name__ in IN_VAIN and self._is_without_verdict(call):
-                    self._ends_without_verdict(call, now)
+            self._notice_new_session()
+            with self._session_lock:  # another thread may be about to notice that the session is lost
+                if type(error).__name__ in TIMEOUT_ERRORS and self._may_be_unanswered(call):
+                    self._record_unanswered(call, now)
                 else:
                     self.history.raised(call, error, now)
 
-    def _is_without_verdict(self, call: Call) -> bool:
-        """Whether a call that has waited in vain may have heard so from nobody: its session was lost meanwhile, or the
-        group has said nothing for as long as the client's patience lasts.
+    def _may_be_unanswered(self, call: Call) -> bool:
+        """Whether a timeout may be the client's own and not the group's answer: the session was lost meanwhile, or the
+        group was silent for longer than the client's patience.
         """
-        if not self._has_ours() or self.history.objects[call.object][0] == "Condition":
+        if not self._has_group() or self.history.objects[call.object][0] == "Condition":
             return False
         client = runtime.client()
         if call.session != self.history.session_of(call.process):
             return True
         if self._session and not client.holds_are_valid(self._session):
             return True
-        limit = call.argument(LIMITS[call.operation], None) if call.operation in LIMITS else 0.0
+        limit = call.argument(TIMEOUT_POSITIONS[call.operation], None) if call.operation in TIMEOUT_POSITIONS else 0.0
         assert call.at is not None
         return limit not in {None, -1} and time.monotonic() - call.at >= limit + client.settings.patience
 
-    def _ends_without_verdict(self, call: Call, now: float) -> None:
+    def _record_unanswered(self, call: Call, now: float) -> None:
         (self.history.gave_up if call.operation in {"acquire", "get"} else self.history.unknown)(call, now)
 
-    def _is_of_the_caller(self, call: Call, error: BaseException) -> bool:
+    def _is_argument_error(self, call: Call, error: BaseException) -> bool:
         if self.history.objects[call.object][0] == "Object":
             return isinstance(error, ClassMismatch)  # the others are what its methods raise
-        return isinstance(error, OF_THE_CALLER) and (call.operation, type(error).__name__) not in ANSWERED
+        return isinstance(error, ARGUMENT_ERRORS) and (call.operation, type(error).__name__) not in OBJECT_ERRORS
 
-    def _has_ours(self) -> bool:
-        """Whether anything here has a group behind it: the standard library's own has none."""
+    def _has_group(self) -> bool:
+        """Whether any watched object has a group behind it; those of the standard library have none."""
         return any(isinstance(proxy, Proxy) for _, proxy in self._proxies)
 
-    def _see(self) -> None:
-        """Notices that the process has another session than before."""
-        present = runtime.client().session if self._has_ours() else 0
-        if present <= self._latest:
+    def _notice_new_session(self) -> None:
+        """Notices when the process has a new session."""
+        current = runtime.client().session if self._has_group() else 0
+        if current <= self._latest:
             return
-        with self._reconfiguration:
-            if present > self._latest:  # else another thread was faster
-                self._lost()
-                self._labels[present] = self.history.session_of(self.history.process)
-                self._session = self._latest = present
+        with self._session_lock:
+            if current > self._latest:  # else another thread was faster
+                self._record_lost_session()
+                self._labels[current] = self.history.session_of(self.history.process)
+                self._session = self._latest = current
 
-    def _lost(self) -> None:
-        """The session is lost. When, nobody here can say: at any moment since it was last heard of."""
-        with self._reconfiguration:
+    def _record_lost_session(self) -> None:
+        """Records that the session was lost, at an unknown time since its last answer."""
+        with self._session_lock:
             if self._session:
                 self._session = 0
                 self.history.session_lost_since()
@@ -364,10 +361,10 @@ def arguments_of(kind: str, proxy: Any) -> tuple[Any, ...]:
     """What the model is to be made with."""
     match kind:
         case "Semaphore" | "BoundedSemaphore":
-            return (proxy._value,)  # noqa: SLF001 - what it has now is what the history begins with
+            return (proxy._value,)  # noqa: SLF001 - the history begins with the current value
         case "Barrier":
             return (proxy.parties, proxy._action is not None, proxy._timeout)  # noqa: SLF001 - as above
         case "Queue" | "LifoQueue" | "PriorityQueue":
-            target = getattr(proxy, "_proxy_target", None)  # the standard library's have none, nor what is private
+            target = getattr(proxy, "_proxy_target", None)  # private ones and the standard library's have none
             return (proxy.maxsize, bool(target is not None and target.arguments[1]))
     return ()

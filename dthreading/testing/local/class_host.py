@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where a group within the process runs the methods of users' classes: in the thread that applies, by its clock."""
+"""Runs the methods of users' classes for the in-process group: in the thread that applies the log, by its clock."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ __all__ = ["Hosting"]
 
 
 class Hosting:
-    """A leader's part and its hosts, without processes.
+    """A leader's executor and its hosts, without processes.
 
     Args:
         machine: the group's state.
         clock: as `time.time`.
-        apply: makes a command the next entry.
+        apply: appends a command to the log and applies it.
 
     """
 
@@ -26,30 +26,30 @@ class Hosting:
         self._clock, self._apply = clock, apply
         self._proposed: deque[bytes] = deque()
         self._hosts: dict[int, Any] = {}
-        self._running = Executor(self._proposed.append, self._tell, lambda *_: None)
-        self._running.reign(machine)
+        self._executor = Executor(self._proposed.append, self._send_to_host, lambda *_: None)
+        self._executor.reign(machine)
 
     @property
     def pause_s(self) -> float | None:
-        """How long it is until something is due."""
-        due_ms = self._running.alarms.next_ms
+        """The time until the next alarm; None if there is none."""
+        due_ms = self._executor.alarms.next_ms
         return None if due_ms is None else min(max(0.001, due_ms / 1000 - self._clock()), 3600)
 
     def applied(self, effects: Any) -> None:
         """Takes the effects of an entry that was applied."""
-        self._running.applied(effects)
+        self._executor.applied(effects)
 
     def go_on(self) -> None:
-        """Does all that there is to do."""
-        self._running.now_ms = int(self._clock() * 1000)
-        self._running.tick()
+        """Runs hosts and applies their proposals until nothing is left to do."""
+        self._executor.now_ms = int(self._clock() * 1000)
+        self._executor.tick()
         while self._proposed or (busy := [number for number, host in self._hosts.items() if host.due]):
             if self._proposed:
                 self._apply(self._proposed.popleft())
             else:
-                self._running.host_said(busy[0], self._hosts[busy[0]].take())
+                self._executor.host_said(busy[0], self._hosts[busy[0]].take())
 
-    def _tell(self, number: int, message: tuple[Any, ...] | None) -> None:
+    def _send_to_host(self, number: int, message: tuple[Any, ...] | None) -> None:
         if message is None:
             del self._hosts[number]
         elif message[0] is None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process on a group within the test's own: what proxies take for `runtime.Client`."""
+"""The client of the in-process group, which proxies use in the place of `runtime.Client`."""
 
 from __future__ import annotations
 
@@ -42,22 +42,22 @@ class Group(Protocol):
 
 
 class LocalClient:
-    """`runtime.Client`, as far as proxies know it."""
+    """One simulated process. Its methods are those of `runtime.Client` that proxies call; see there."""
 
     def __init__(self, group: Group, label: str) -> None:
         self.settings = config.current()
         self.cluster = CLUSTER
         self.closed = False
         self.silent_s = 0.0
-        """How long it has said nothing, by what the clock was moved."""
+        """How far the clock was advanced since its last call."""
         self._group = group
         self.label = label
         self._opening = threading.Lock()
         """Held while the session is being opened."""
         self._attaching = threading.RLock()
-        """The group takes handles in their order alone. (A finalizer may come in between, in the same thread.)"""
+        """Handles must reach the group in order. Reentrant, since a finalizer may attach in the middle of an attach."""
         self._nonces = 0
-        self._present = Session(0)
+        self._current = Session(0)
         self._sessions: set[int] = set()
         self._unused = UnusedObjects()
         self._tokens: dict[int, int] = {}
@@ -78,7 +78,7 @@ class LocalClient:
     @property
     def session(self) -> int:
         """The id of the session; 0: there is none."""
-        return self._present.id
+        return self._current.id
 
     def call(
         self,
@@ -91,7 +91,7 @@ class LocalClient:
         others: tuple[Target, ...] = (),
         kept: Callable[[Answer], object] | None = None,
         within: int = 0,
-        begun: None = None,  # noqa: ARG002 - of kept locks, and none is kept here
+        begun: None = None,  # noqa: ARG002 - for kept locks, and this client keeps none
     ) -> Answer:
         question = Question(target, operation, arguments, manner, others, within)
         if self._group.is_here():
@@ -105,7 +105,7 @@ class LocalClient:
                 return answer
 
     def tell(self, *_: Any) -> bool:
-        """As `runtime.Client.tell`, which may decline."""
+        """Always declines, so the caller falls back to `call`."""
         return False
 
     def begin(self, target: Target, operation: str, arguments: Any, manner: CallPolicy, others: Any = ()) -> Call:
@@ -139,7 +139,7 @@ class LocalClient:
         return call
 
     def collect(self, call: Call) -> Answer | None:
-        if (answer := self._end(call)) is not None:
+        if (answer := self._outcome(call)) is not None:
             self._acknowledge(call)
         return answer
 
@@ -150,28 +150,28 @@ class LocalClient:
         return not self._group.is_here()
 
     def call_in_turn(self, question: Question, _seconds: float) -> Answer:
-        """As `runtime.Client.call_in_turn`; this group is never away."""
+        """The same as `call`: this group is always reachable."""
         return self.call(*question[:4], others=question.others, within=question.within)
 
     def holds_are_valid(self, session: int) -> bool:
         return session == self.session != 0
 
     def has_had(self, session: int) -> bool:
-        """Whether what is on record of that session is this client's: all of them share the records of the process."""
+        """Whether that session is or was this client's. All clients share the records of the real process."""
         return session in self._sessions
 
     def detach(self, target: Target, leash: Callable[[], object] | None = None) -> None:
         """As `runtime.Client.detach`, whose `pin` was released here as `leash`."""
         self._unused.append((target, leash))
-        self._let_go()
+        self._detach_unused()
 
-    def _let_go(self) -> None:
+    def _detach_unused(self) -> None:
         for target in self._unused.take():
-            if (handle := self._present.handles.pop(target, None)) is not None:
-                self._group.submit(encode(wire.Detach(self._present.id, handle)))
+            if (handle := self._current.handles.pop(target, None)) is not None:
+                self._group.submit(encode(wire.Detach(self._current.id, handle)))
 
     def define(self, namespace: str, version: int, program: bytes, replaces: bool) -> None:
-        """A class that this process has written comes into the group."""
+        """Adds a class of this process to the group."""
         self._group.define(namespace, version, program, replaces)
 
     def close(self) -> None:
@@ -180,25 +180,25 @@ class LocalClient:
             self._group.submit(encode(wire.Close(self.session)), wait=True)
 
     def say_goodbye(self) -> None:
-        """As `runtime.Client.say_goodbye`; the state ends with the process anyhow."""
+        """Does nothing: the state ends with the process."""
 
     def after_fork(self) -> None:
-        """As `runtime.Client.after_fork`: the group stays with the parent."""
+        """Does nothing: the group stays with the parent."""
 
     # --- for the group ---
 
     def hear(self, message: object) -> None:
-        """A reply has come."""
+        """Takes a message from the group."""
         if isinstance(message, wire.Reply):
-            call = self._present.calls.get((message.call_slot, message.number))
+            call = self._current.calls.get((message.call_slot, message.number))
             if call is not None and call.reply is None and message.status != wire.Status.PARKED:
-                call.hear(message)  # the first one: an answer is repeated to whoever withdraws too late
+                call.answer(message)  # the first only: a late withdrawal gets the answer again
                 if call.unwaited:
                     call.session.finish(call)
 
     def ended(self) -> None:
-        """The session is no more."""
-        former, self._present = self._present, Session(0)
+        """Called when the session has ended."""
+        former, self._current = self._current, Session(0)
         former.end()
 
     # --- the parts of a call ---
@@ -211,25 +211,25 @@ class LocalClient:
         if question.within and question.within != self.session:
             what = f"{question.operation} of {question.target}"
             raise loss(question.policy.on_lost.before, what, "the group has ended it")
-        while not (present := self._present).id:
+        while not (current := self._current).id:
             with self._opening:
                 if not self.session:
                     self._nonces += 1
                     opened = self._group.open(self, f"{id(self)} {self._nonces}".encode(), self.label)
                     self._sessions.add(opened)
-                    self._present = Session(opened)
-        return present
+                    self._current = Session(opened)
+        return current
 
     def _send_without_waiting(self, question: Question) -> Answer:
         """Sends without waiting. The applying thread cannot wait for a reply, which it would have to make itself."""
-        present = self._present
-        if not question.policy.silent or not present.id:
+        current = self._current
+        if not question.policy.silent or not current.id:
             raise GroupUnreachable(
                 f"{question.operation} of {question.target}: it was asked by a finalizer that the collector ran in the"
                 " thread of the local group, where nothing can be waited for"
             )
-        self._send(present, question, unwaited=True)
-        return Answer(None, present.id)
+        self._send(current, question, unwaited=True)
+        return Answer(None, current.id)
 
     def _send(
         self,
@@ -241,7 +241,7 @@ class LocalClient:
         wake: Any = None,
     ) -> Call:
         target, operation, arguments, policy, others, _ = question
-        self._let_go()
+        self._detach_unused()
         self.silent_s = 0.0
         for one in (target, *others):
             if one not in session.handles:
@@ -254,11 +254,11 @@ class LocalClient:
         call.unwaited = unwaited
         if wake is not None:
             call.wake = wake
-            if call.over:  # with its session, just now
+            if call.over:  # its session has just ended
                 wake.release()
-        said = wire.Call(session.id, call.call_slot, call.number, handle, operation, unpack(pack(values)), True)
+        message = wire.Call(session.id, call.call_slot, call.number, handle, operation, unpack(pack(values)), True)
         try:
-            self._group.submit(encode(said))
+            self._group.submit(encode(message))
             return call
         except BaseException:
             self._interrupted(call, kept)
@@ -271,7 +271,7 @@ class LocalClient:
             session.id, handle, target.namespace, target.name, target.kind, target.arguments, target.lifetime, create
         )
         self._group.submit(encode(attach))
-        session.handles[target] = handle  # only now: a call of a finalizer in between must not come before it
+        session.handles[target] = handle  # only now, or a finalizer's call could overtake the Attach
 
     def _withdraw(self, call: Call, *, undo: bool) -> None:
         self._group.submit(encode(wire.Withdraw(call.session.id, call.call_slot, call.number, undo)))
@@ -281,7 +281,7 @@ class LocalClient:
             self._group.submit(encode(wire.Acknowledge(call.session.id, ((call.call_slot, call.number),))))
 
     def _wait(self, call: Call, until: float | None, kept: Callable[[Answer], object] | None) -> Answer | None:
-        """The answer, which is a verdict if none has come by then; None where the call is to be made again."""
+        """Waits for the answer, and withdraws the call at `until`. None if the call is to be made again."""
         try:
             self._group.clock.wait(call.wake, until)
             if not call.over:
@@ -290,7 +290,7 @@ class LocalClient:
         except BaseException:
             self._interrupted(call, kept)
             raise
-        return self._end(call)
+        return self._outcome(call)
 
     def _interrupted(self, call: Call, kept: Callable[[Answer], object] | None) -> None:
         self._withdraw(call, undo=not call.policy.interrupt_keeps)
@@ -299,11 +299,11 @@ class LocalClient:
             return
         call.settle()
         with contextlib.suppress(Exception):
-            if (answer := self._end(call)) is not None and kept is not None:
+            if (answer := self._outcome(call)) is not None and kept is not None:
                 kept(answer)
 
-    def _end(self, call: Call) -> Answer | None:
-        """The answer; None where the call is to be made again."""
+    def _outcome(self, call: Call) -> Answer | None:
+        """The answer of a call that is over; None if it is to be made again."""
         if call.lost:
             if call.policy.on_lost.during is not OnLost.RETRY:
                 raise loss(call.policy.on_lost.during, "a call", "the group has ended it")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A clock that a test moves: what takes hours elsewhere takes none here."""
+"""The clock of the in-process group, which a test can advance."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ __all__ = ["Clock"]
 
 
 class Clock:
-    """The time of a group within the process: it goes on as ever, and jumps when `advance` says so.
+    """Runs with real time, and jumps forward on `advance`.
 
     Args:
-        moved: is told of each jump, before anybody wakes up.
+        moved: called with each jump, before any sleeper wakes.
 
     """
 
@@ -37,9 +37,7 @@ class Clock:
         return time.time() + self._ahead
 
     def advance(self, seconds: float) -> None:
-        """Moves the clock forward, with all processes silent meanwhile: leases and timeouts that are no longer than
-        that run out.
-        """
+        """Moves the clock forward, with all processes silent meanwhile. Leases and timeouts up to that long expire."""
         if seconds < 0:
             raise ValueError(f"time does not go back: {seconds}")
         with self._moving:
@@ -51,12 +49,12 @@ class Clock:
                         wake.release()
 
     def wait(self, wake: _thread.LockType, until: float | None) -> None:
-        """Returns when `wake` has been released, by whomever, or when it is `until`."""
+        """Returns when `wake` is released, or at `until`."""
         if until is None:
             wake.acquire()
             return
         number = next(self._numbers)
-        self._sleepers[number] = until, wake  # from here on a jump wakes it, and one that came before is in `now`
+        self._sleepers[number] = until, wake  # a later jump wakes it, and an earlier one is in `now`
         try:
             wake.acquire(True, max(0.0, until - self.now()))
         finally:

@@ -17,7 +17,7 @@ __all__ = ["CurrentClient", "known_as"]
 
 
 def known_as() -> str:
-    """What people call the process that the calling thread speaks for."""
+    """The label of the process that the calling thread acts as."""
     present = runtime._clients.get(runtime._CLIENT)  # noqa: SLF001 - `client()` would make one
     return str(getattr(present, "label", f"process {os.getpid()}"))
 
@@ -30,13 +30,13 @@ class _ClientStack(threading.local):
 
 
 class CurrentClient:
-    """What proxies take for the client of this process: that of the calling thread, as far as it is another one."""
+    """Stands in for the client of this process, and delegates to the one that the calling thread has entered."""
 
     closed = False
 
     def __init__(self) -> None:
         self.everybody: list[Any] = []
-        """All clients. The first is that of every thread that has entered no other."""
+        """All clients. The first is the default for threads that have entered none."""
         self.local = _ClientStack()
 
     def __getattr__(self, name: str) -> Any:

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group within the process, for tests: the replicated state itself, driven directly, without sockets or disk.
+"""An in-process group for tests: the replicated state machine, driven directly, without sockets or disk.
 
     with local.group() as group:                # from here on this process's primitives live there
         lock = dthreading.Lock(name="orders")
         group.clock.advance(15)                 # longer than the lease: whatever this process held is lost
-        with group.client("another process"):   # from here on this thread speaks as if it were one
+        with group.client("another process"):   # from here on this thread acts as that process
             dthreading.Lock(name="orders").acquire()
 
-What is exercised is all above the wire: the proxies and the objects. Leases end when the clock is moved, or `lose` says
-so, and never by themselves.
+It exercises everything above the wire: the proxies and the objects. Leases expire only when the clock is advanced or
+`lose` is called.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ __all__ = ["LocalGroup", "group"]
 
 
 class LocalGroup:
-    """The replicated state, applied by a thread of its own in the order in which commands come."""
+    """The replicated state, to which one thread applies commands in the order of their arrival."""
 
     def __init__(self) -> None:
         from replicas.machine.core import Machine  # noqa: PLC0415 - a client never imports replicas by itself
         from replicas.objects.machine_limits import MACHINE_VERSION, Limits  # noqa: PLC0415
         from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot  # noqa: PLC0415
 
-        # The newest of everything: a group of replicas agrees on that when all of them know it.
+        # The newest machine version, as a real group has it once all members support it.
         newest = Limits(machine_version=MACHINE_VERSION).to_settings()
         self.machine = Machine(Configuration(CLUSTER, 0, (), newest))
         self.faults: list[Any] = []
-        """What went wrong inside an object; a test should find this empty."""
-        self.clock = Clock(self._time_has_passed)
+        """Internal errors of objects; a test should find this empty."""
+        self.clock = Clock(self._clock_advanced)
         self.speaking = CurrentClient()
         self._entry = Entry
         self._kinds = EntryKind
@@ -68,19 +68,19 @@ class LocalGroup:
         self.own = self.client("this process")
 
     def client(self, label: str = "") -> LocalClient:
-        """Another process, with a session of its own. A thread speaks as that one in `with group.client("worker 2"):`,
-        where locks and queues are to be made anew, as that process would.
+        """Another simulated process, with its own session. A thread acts as it inside `with group.client("worker 2"):`,
+        and should create its locks and queues there, as that process would.
         """
         return LocalClient(self, label)
 
     def lose(self, client: LocalClient) -> None:
-        """The group has not heard of `client` for a whole lease: its session ends, and what it held passes on."""
+        """Expires the lease of `client`: its session ends, and what it held passes on."""
         from replicas.machine import log_commands  # noqa: PLC0415
 
         epoch = self.machine.sessions[client.session].epoch
         self.submit(log_commands.codec.encode(log_commands.Expire(client.session, epoch, *self._ballot)), wait=True)
 
-    def _time_has_passed(self, seconds: float) -> None:
+    def _clock_advanced(self, seconds: float) -> None:
         for client in list(self._clients.values()):
             client.silent_s += seconds
             if client.silent_s >= client.settings.lease:
@@ -88,21 +88,21 @@ class LocalGroup:
         self.catch_up()
 
     def define(self, namespace: str, version: int, program: bytes, replaces: bool) -> None:
-        """The group knows this class from now on."""
+        """Adds a user's class to the group."""
         from replicas.machine import log_commands  # noqa: PLC0415
 
         self.submit(log_commands.codec.encode(log_commands.Define(namespace, version, program, replaces)), wait=True)
 
     def tell_time(self) -> None:
-        """Returns when objects of replicated classes have done what is due by now."""
+        """Returns when objects of users' classes have done what is due by now."""
         self.catch_up()
 
     def is_here(self) -> bool:
-        """Whether the calling thread is the one that applies: the collector has run a finalizer there."""
+        """Whether the calling thread is the one that applies, as when the garbage collector runs a finalizer there."""
         return _thread.get_ident() == self._thread.ident
 
     def submit(self, command: bytes, *, kind: int | None = None, wait: bool = False) -> None:
-        """The next entry of the log. With `wait`, returns when it was applied."""
+        """Appends an entry to the log. With `wait`, returns when it has been applied."""
         applied = _thread.allocate_lock()
         applied.acquire()
         self._commands.put((command, kind, applied.release if wait else None))
@@ -110,18 +110,18 @@ class LocalGroup:
             applied.acquire()
 
     def catch_up(self) -> None:
-        """Returns when all that was said before is applied."""
+        """Returns when everything submitted so far has been applied."""
         self.submit(b"", kind=self._kinds.NOOP, wait=True)
 
     def open(self, client: LocalClient, nonce: bytes, label: str) -> int:
-        """A new session."""
+        """Opens a session, and returns its id."""
         self.submit(encode(wire.Open(nonce, 10_000, client.settings.namespace, label)), wait=True)
         session = self._opened.pop(nonce)
         self._clients[session] = client
         return session
 
     def stop(self) -> None:
-        """Ends the thread. What still waits raises GroupUnreachable."""
+        """Stops the thread. Calls that still wait raise GroupUnreachable."""
         self.stopping = True
         self._commands.put(None)
         self._thread.join()
@@ -169,7 +169,7 @@ def group() -> Iterator[LocalGroup]:
     clients[own] = local.speaking
     try:
         yield local
-        gc.collect()  # finalizers that use what lives here must do so while it does
+        gc.collect()  # finalizers that use the group must run while it exists
     finally:
         clients.pop(own, None)
         process_records.forget_all()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a client of the group within the process knows of its session and of the calls on their way."""
+"""The session of an in-process client, and its pending calls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["Call", "Session"]
 
 
 class Call:
-    """One call on its way: `wake` is released once `reply` is there."""
+    """A pending call. `wake` is released once it is over."""
 
     sent = True
 
@@ -28,27 +28,26 @@ class Call:
         self.reply: wire.Reply | None = None
         self.lost = False
         self.unwaited = False
-        """Nobody waits for the reply: see `LocalClient._say`."""
+        """No caller waits for the reply: see `LocalClient._send_without_waiting`."""
 
     @property
     def over(self) -> bool:
-        """There is no more to wait for."""
+        """Whether it is answered or lost."""
         return self.reply is not None or self.lost
 
     settled = over
 
     def settle(self) -> None:
-        """Returns when it is over: `wake` may have been released for another reason."""
+        """Waits until it is over. `wake` alone does not show that: the clock releases it too."""
         while not self.over:
             self.wake.acquire()
 
-    def hear(self, reply: wire.Reply) -> None:
-        """It is answered."""
+    def answer(self, reply: wire.Reply) -> None:
         self.reply = reply
         self._wake()
 
     def lose(self) -> None:
-        """Its session has ended."""
+        """Called when its session has ended."""
         self.lost = True
         self._wake()
 
@@ -58,7 +57,7 @@ class Call:
 
 
 class Session:
-    """What a client knows of one session. No lock guards it: finalizers make calls in the middle of calls."""
+    """One session's handles and calls. No lock guards it, since finalizers make calls in the middle of calls."""
 
     def __init__(self, id: int) -> None:
         self.id = id
@@ -82,16 +81,15 @@ class Session:
         return call
 
     def is_under_way(self, call: Call) -> bool:
-        """Whether it is not finished."""
         return (call.call_slot, call.number) in self.calls
 
     def finish(self, call: Call) -> None:
-        """It is answered, or withdrawn."""
+        """Frees the call slot of a call that is answered or withdrawn."""
         if self.calls.pop((call.call_slot, call.number), None) is not None:
             self._free.append((call.call_slot, call.number))
 
     def end(self) -> None:
-        """Whatever waits is lost."""
+        """Marks all pending calls as lost."""
         self.over = True
         for call in list(self.calls.values()):
             call.lose()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks replicas from a machine that reaches them, for a process that is on another network.
+"""Sends admin requests to replicas on behalf of a process in another network namespace.
 
-A question is a line on standard input, `[SERVERS, QUESTION, ARGUMENTS, TIMEOUT_S]`; all servers are asked at once. The
-answer is a line with one answer a server, null where there is none.
+A request is a line of JSON on standard input, `[SERVERS, QUESTION, ARGUMENTS, TIMEOUT_S]`; all servers are asked at
+once. The reply is a line with one answer for each server, or null where there is none.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dthreading.testing.groups import ask_each
 
 
 def main() -> None:
-    """Answers until nobody asks any more."""
+    """Serves requests until the end of input."""
     for line in sys.stdin:
         servers, question, about, timeout_s = json.loads(line)
         answers: list[Any] = ask_each(config.current(), servers, question, tuple(about), timeout_s)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A machine's own time of day. Namespaces have no such thing, so `clock.c` is compiled and preloaded."""
+"""A wall clock for one machine. Namespaces do not offer that, so `clock.c` is compiled and preloaded."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ __all__ = ["Clock"]
 
 
 class Clock:
-    """That of the programs which have its `environment`.
+    """The wall clock of all programs that are started with its `environment`.
 
     Raises:
-        NotHere: this system cannot do it.
+        NotHere: this is not Linux, or there is no C compiler.
 
     """
 
@@ -28,8 +28,8 @@ class Clock:
         if sys.platform != "linux" or not shutil.which("cc"):
             raise NotHere("clocks that move need Linux and a C compiler (cc)")
         if not library.exists():
-            words = ["cc", "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_suffix(".c")), "-ldl"]
-            done = subprocess.run(words, capture_output=True, text=True, check=False)
+            command = ["cc", "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_suffix(".c")), "-ldl"]
+            done = subprocess.run(command, capture_output=True, text=True, check=False)
             if done.returncode:
                 raise NotHere(f"clocks that move need a C compiler that works: {done.stderr.strip()}")
         file.write_bytes(bytes(8))
@@ -39,7 +39,7 @@ class Clock:
         self._ahead_ns = 0
 
     def move(self, seconds: float) -> None:
-        """It jumps by so much, forward or back."""
+        """Shifts the clock by `seconds`, forward or back."""
         self._ahead_ns += round(seconds * 1e9)
         with self._file.open("r+b") as file:  # in place: the programs have mapped it
             file.write(struct.pack("q", self._ahead_ns))

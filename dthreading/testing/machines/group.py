@@ -20,19 +20,19 @@ __all__ = ["MachineGroup"]
 PORT: Final = 7450
 
 
-class Place(Site):
-    """A machine as the site of a replica."""
+class HostSite(Site):
+    """A host of the network as the site of a replica."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host.name, f"{host.address}:{PORT}")
         self.host = host
 
-    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
-        return keeper.start(self.host.command(*words), **options)
+    def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        return keeper.start(self.host.command(*command), **options)
 
 
 class MachineGroup(Group):
-    """See above. A machine is named by its replica, or by its name: those of clients can be cut off, too.
+    """A `Group` in a `Network`. Link faults take replicas or names of machines, so clients can be cut off too.
 
     Args:
         size: 1, 3, 5 or 7.
@@ -49,16 +49,15 @@ class MachineGroup(Group):
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
-        """Another machine, for a client, whose programs need the group's `environment`."""
+        """Adds a machine for a client. Its programs need the group's `environment`."""
         return self.network.host(name)
 
     def close(self) -> None:
-        """Kill what runs, and remove what was made."""
         super().close()
         self.network.close()
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Machines of different sides do not reach each other. Who is on no side reaches all."""
+        """Cuts the links between machines of different sides. A machine that is on no side reaches all."""
         named = [[self._name(one) for one in side] for side in sides]
         if sum(map(bool, named)) < 2:
             raise ValueError("a partition with fewer than two sides cuts nothing")
@@ -69,7 +68,6 @@ class MachineGroup(Group):
             self.network.set_links(side, others, cut=True)
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
-        """Nothing gets from `source` to `target`; the other way is open."""
         one, other = self._name(source), self._name(target)
         if one == other:
             raise ValueError(f"there is no link from {one} to itself")
@@ -79,22 +77,21 @@ class MachineGroup(Group):
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0
     ) -> None:
-        """Each packet takes so long from machine to machine, and up to `jitter` longer; that part of them is lost, or
-        overtakes others. `rate`: bytes a second of each link.
+        """Delays each packet by `seconds` plus up to `jitter`. `loss` and `reorder` are the fractions that are dropped
+        and that may overtake others. `rate` limits each link, in bytes a second.
         """
         self.deeds.append(f"delay by {seconds:g} s" + (f" and lose {loss:.0%}" if loss else ""))
         self.network.delay(seconds, jitter_s=jitter, lose=loss, overtake=reorder, rate=rate)
 
     def need_links(self) -> None:
-        """These have some."""
+        """Does nothing: this group has links."""
 
     def heal(self) -> None:
-        """All links are as they were, and who stood still goes on. Who has ended stays so."""
         self.network.heal()
         super().heal()
 
     def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
-        """From a machine of its own: this process is on another network."""
+        """Asks from a machine of the network, which this process is not part of."""
         if self._asker is None:
             command = sys.executable, "-m", "dthreading.testing.machines.asker"
             environment = {**self.terms.environment, **self.environment()}
@@ -104,8 +101,8 @@ class MachineGroup(Group):
         answers: list[Any] = json.loads(read_line(self._asker))
         return answers
 
-    def _site(self, name: str) -> Place:
-        return Place(self.network.host(name))
+    def _site(self, name: str) -> HostSite:
+        return HostSite(self.network.host(name))
 
     def _name(self, one: Any) -> str:
         name = one if isinstance(one, str) else str(one.name)

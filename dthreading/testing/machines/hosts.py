@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hosts of a test's own, on a network of its own: programs run on them, links are slow, lossy or cut, addresses change.
+"""A virtual network for a test: hosts that run programs and change addresses, and links that are slow, lossy or cut.
 
     with Network() as network:
         one, two = network.host("one"), network.host("two")
@@ -8,9 +8,8 @@
         one.cut(two)
         one.mend()
 
-Each host is a network namespace with a host name, which one helper process holds (see `switch`). Programs on it are
-killed when the test's process ends, however that ends; then nothing is left. It needs Linux, and root or a user who may
-make namespaces.
+Each host is a network namespace with a host name, which one helper process holds (see `switch`). Its programs are
+killed when the test's process exits, even by a signal. It needs Linux, and root or the right to make namespaces.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ __all__ = ["Host", "Network"]
 
 SWITCH: Final = Path(__file__).with_name("switch.py")
 TUN: Final = Path("/dev/net/tun")
-END_S: Final = 20.0
+EXIT_S: Final = 20.0
 
 LISTEN: Final = """
 import socket
@@ -44,7 +43,7 @@ socket.send_fds(socket.socket(fileno=0), [b"."], [listener.fileno()])
 
 
 def missing() -> str:
-    """Why there can be no hosts here; "" where there may be some."""
+    """Why this system cannot have a `Network`; "" if no reason is known."""
     if sys.platform != "linux":
         return "machines in namespaces need Linux"
     if not os.access(TUN, os.R_OK | os.W_OK):
@@ -68,31 +67,31 @@ class Host:
         return self.addresses[0]
 
     def command(self, *words: str | os.PathLike[str]) -> list[str]:
-        """What runs a program here, for `subprocess`."""
+        """The command line that runs a program on this host."""
         places = {**self.network.user, **self._namespaces}
         entered = [f"--{kind}={place}" for kind, place in places.items()]
         return ["nsenter", "--preserve-credentials", *entered, "--", *(os.fspath(word) for word in words)]
 
     def start(self, *words: str | os.PathLike[str], **options: Any) -> subprocess.Popen[Any]:
-        """A program that is killed at the end, if it still runs. The options are those of `subprocess.Popen`."""
+        """Starts a program, which is killed at the end if it still runs. The options are those of `Popen`."""
         process = self.network.keeper.start(self.command(*words), **options)
         self._started.append(process)
         return process
 
     def run(self, *words: str | os.PathLike[str], **options: Any) -> subprocess.CompletedProcess[Any]:
-        """A program, until it has ended. The options are those of `subprocess.run`."""
+        """Runs a program to its end. The options are those of `subprocess.run`."""
         options = {"timeout": 60, "check": True, "process_group": self.network.keeper.group, **options}
         return subprocess.run(self.command(*words), **options)  # noqa: PLW1510 - among the options
 
     def listen(self) -> socket.socket:
-        """A socket for this process that listens here, at a free port."""
+        """A socket for this process that listens on a free port of this host."""
         ours, theirs = socket.socketpair()
         with ours, theirs:
             self.run(sys.executable, "-I", "-S", "-c", LISTEN, stdin=theirs)
             return socket.socket(fileno=socket.recv_fds(ours, 1, 1)[1][0])
 
     def cut(self, *others: Host, arriving: bool = True, leaving: bool = True) -> None:
-        """Nothing gets from here to those hosts (all, if none is named) or back, and nobody is told."""
+        """Silently drops the packets from and to those hosts; to all others, if none is named."""
         self._set_cut(others, arriving=arriving, leaving=leaving, cut=True)
 
     def mend(self, *others: Host) -> None:
@@ -100,7 +99,7 @@ class Host:
         self._set_cut(others, arriving=True, leaving=True, cut=False)
 
     def move(self, *addresses: str) -> None:
-        """It has other addresses from now on."""
+        """Changes its addresses."""
         self.network.tell(do="move", name=self.name, namespace=self._namespaces["net"], addresses=addresses)
         self.addresses = addresses
 
@@ -112,19 +111,19 @@ class Host:
             self.network.set_links(names, [self.name], cut=cut)
 
     def end(self) -> None:
-        """Kill what was started here and still runs."""
+        """Kills the programs that were started here."""
         for process in self._started:
             process.kill()
         for process in self._started:
-            process.wait(END_S)
+            process.wait(EXIT_S)
             close_pipes(process)
 
 
 class Network:
-    """The hosts, and the switch that they are all connected to. A context manager that leaves nothing.
+    """The hosts, and the switch that connects them. A context manager that cleans up everything.
 
     Raises:
-        NotHere: this system has no such thing, or does not allow it to this user.
+        NotHere: this system has no network namespaces, or does not allow them to this user.
 
     """
 
@@ -133,8 +132,8 @@ class Network:
             raise NotHere(why)
         self.hosts: list[Host] = []
         self.user: dict[str, str] = {}
-        """The namespace in which a user who is not root has all rights."""
-        self._telling = threading.Lock()
+        """The user namespace that gives an unprivileged user the necessary rights; empty for root."""
+        self._switch_lock = threading.Lock()
         self.keeper = Reaper()
         self._switch = self.keeper.start([sys.executable, "-I", str(SWITCH)], **TEXT_PIPES)
         if os.geteuid() != 0:
@@ -155,7 +154,7 @@ class Network:
         return [host.name for host in self.hosts]
 
     def host(self, name: str, *addresses: str) -> Host:
-        """A new host; without addresses it has 10.77.0.N and fd77::N.
+        """Adds a host. By default its addresses are 10.77.0.N and fd77::N.
 
         Raises:
             NotHere: it cannot be made.
@@ -173,23 +172,23 @@ class Network:
     def delay(
         self, one_way_s: float, *, jitter_s: float = 0.0, lose: float = 0.0, overtake: float = 0.0, rate: float = 0.0
     ) -> None:
-        """Between all hosts, each packet takes so long, some are lost, and some overtake those before them. `rate`:
-        bytes a second of each link.
+        """Delays each packet by `one_way_s` plus up to `jitter_s`. `lose` and `overtake` are the fractions that are
+        dropped and that may overtake others. `rate` limits each link, in bytes a second.
         """
         names = self.names
         self.set_links(names, names, delay_s=one_way_s, jitter_s=jitter_s, lose=lose, overtake=overtake, rate=rate)
 
     def mend(self) -> None:
-        """No link is cut any more."""
+        """Undoes all cuts."""
         self.set_links(self.names, self.names, cut=False)
 
     def heal(self) -> None:
-        """All links are as in the beginning."""
+        """Undoes all cuts and delays."""
         self.delay(0.0)
         self.mend()
 
     def forget(self) -> None:
-        """Nothing passes any more on the connections that there are, and nobody is told; new ones are carried."""
+        """Silently drops all further packets of existing connections, as a NAT does. New connections work."""
         self.tell(do="forget")
 
     def set_links(self, sources: list[str], targets: list[str], **changes: Any) -> None:
@@ -197,8 +196,8 @@ class Network:
         self.tell(do="ways", sources=sources, targets=targets, **changes)
 
     def tell(self, **order: Any) -> dict[str, Any]:
-        """Give the switch an order; its answer."""
-        with self._telling:  # a nemesis has a thread of its own
+        """Sends a command to the switch, and returns its answer."""
+        with self._switch_lock:  # a nemesis has a thread of its own
             write_json(self._switch, order)
             answer: dict[str, Any] = json.loads(read_line(self._switch) or '{"error": "the switch has ended"}')
         if "error" in answer:
@@ -206,9 +205,9 @@ class Network:
         return answer
 
     def close(self) -> None:
-        """End all programs and the network."""
+        """Kills all programs, and removes the network."""
         for host in self.hosts:
             host.end()
         close_pipes(self._switch)
-        self._switch.wait(END_S)
+        self._switch.wait(EXIT_S)
         self.keeper.close()

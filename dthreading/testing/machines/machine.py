@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One machine that a test commands: programs run on it, files go to and fro, and faults strike it."""
+"""One machine of a test: it runs programs, has files, and can be killed, paused or cut off."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ T = TypeVar("T")
 
 
 class Machine:
-    """Made by `Machines`.
+    """A machine, as `Machines` creates it.
 
     Args:
-        scene: what it shares with the others.
+        scene: what all machines of the test share.
         name: also its host name.
-        host: its place in the network, or why it has none.
-        environment: of its programs.
+        host: its host in the network, or the reason why there is no network.
+        environment: the variables of its programs.
 
     """
 
@@ -41,12 +41,12 @@ class Machine:
         self.name = name
         self.environment = environment
         self.folder = scene.keeper.folder / "machines" / name
-        """Where its programs run."""
+        """The working directory of its programs."""
         self.folder.mkdir(parents=True)
         self.programs: list[Program] = []
-        """Those that were started to run on."""
+        """The programs from `start`."""
         self.commands: list[Program] = []
-        """Those that the test has waited for at once."""
+        """The programs from `run` and `call`."""
         self.clock: Clock | None = None
         self._scene = scene
         self._host = host
@@ -57,12 +57,12 @@ class Machine:
 
     @property
     def address(self) -> str:
-        """Where other machines find it."""
+        """Its IP address, as other machines see it."""
         return self._host.address if isinstance(self._host, Host) else "127.0.0.1"
 
     @property
     def host(self) -> Host:
-        """Its place in the network.
+        """Its host in the network.
 
         Raises:
             NotHere: this system has no network for machines.
@@ -75,23 +75,23 @@ class Machine:
     # --- programs
 
     def start(self, *command: Any, env: Mapping[str, str] | None = None) -> Program:
-        """A program that runs on while the test does.
+        """Starts a program in the background.
 
         Args:
-            command: its words, where "python" is the test's interpreter; or a function and its arguments.
-            env: variables that it has besides.
+            command: the command line, where "python" is the test's interpreter; or a function and its arguments.
+            env: further environment variables.
 
         """
-        return self._start(self.programs, *self._words(command), env)
+        return self._start(self.programs, *self._command_line(command), env)
 
     def run(self, *command: Any, env: Mapping[str, str] | None = None, input: str = "", check: bool = True) -> Program:
-        """The same, and waits until it has ended.
+        """Like `start`, but waits until the program has exited.
 
         Raises:
             subprocess.CalledProcessError: its status is not 0, and `check` is left on.
 
         """
-        program = self._start(self.commands, *self._words(command), env)
+        program = self._start(self.commands, *self._command_line(command), env)
         threading.Thread(target=program.write, args=(input.encode(),), kwargs={"last": True}, daemon=True).start()
         if check:
             program.check()
@@ -101,8 +101,8 @@ class Machine:
     def call(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
         """Calls a function in a new process here; returns what it returns, and raises what it raises."""
         file = self._call_file()
-        words = remote_call.prepare(file, function, arguments, named)
-        program = self._start(self.commands, words, _as_call(function), None)
+        argv = remote_call.prepare(file, function, arguments, named)
+        program = self._start(self.commands, argv, _describe_call(function), None)
         program.wait()
         value, error = remote_call.outcome(file)
         if error is not None:
@@ -114,32 +114,32 @@ class Machine:
     # --- files
 
     def put(self, source: str | os.PathLike[str], target: str = "") -> Path:
-        """Copies a file or folder into the machine's folder, by default under its own name: where it is then."""
+        """Copies a file or folder into the machine's folder, by default under its own name. Returns the new path."""
         return _copy(Path(source), self.folder / (target or Path(source).name))
 
     def get(self, source: str, target: str | os.PathLike[str]) -> Path:
-        """Copies one from there, where nothing outlasts the test: where it is then."""
+        """Copies a file or folder out of the machine's folder, which does not outlast the test. Returns the copy."""
         return _copy(self.folder / source, Path(target) / Path(source).name if Path(target).is_dir() else Path(target))
 
     # --- faults
 
     def kill(self) -> None:
-        """All its programs are killed. Its files stay, and others may be started."""
-        self._strike(lambda program: program.signal(signal.SIGSTOP))  # so that none sees another one die
-        with contextlib.suppress(ProcessLookupError):  # they were just ending
-            self._strike(Program.kill)
+        """Kills all its programs. Its files stay, and other programs may be started."""
+        self._for_each_running(lambda program: program.signal(signal.SIGSTOP))  # so that none sees another one die
+        with contextlib.suppress(ProcessLookupError):  # they have just exited
+            self._for_each_running(Program.kill)
 
     def pause(self) -> None:
-        """All its programs stand still."""
-        self._strike(Program.pause)
+        """Pauses all its programs."""
+        self._for_each_running(Program.pause)
 
     def resume(self) -> None:
-        """They go on."""
-        self._strike(Program.resume)
+        """Resumes all its programs."""
+        self._for_each_running(Program.resume)
 
     def cut(self, *others: Machine | str) -> None:
-        """Nothing gets from here to those machines or back, and nobody is told. "group" stands for the replicas, and
-        none for everybody.
+        """Silently drops the packets from and to those machines; to all others, if none is named. "group" stands for
+        the replicas.
         """
         self.host.cut(*self._hosts(others))
         self._scene.note(self.name, f"is cut off from {_listed(others)}")
@@ -150,7 +150,7 @@ class Machine:
         self._scene.note(self.name, f"reaches {_listed(others)} again")
 
     def move_clock(self, seconds: float) -> None:
-        """Its time of day jumps by so much, forward or back. Monotonic clocks stay, and so leases do."""
+        """Shifts its wall clock by `seconds`, forward or back. Monotonic clocks, and so leases, are not affected."""
         if self.clock is None:
             raise ValueError(f"{self.name} has no clock of its own: ask for machines({self.name!r}, clocks=True)")
         self.clock.move(seconds)
@@ -158,38 +158,38 @@ class Machine:
 
     # --- inside
 
-    def _words(self, command: tuple[Any, ...]) -> tuple[list[str], str]:
-        """What is executed, and what people are told."""
+    def _command_line(self, command: tuple[Any, ...]) -> tuple[list[str], str]:
+        """The command line to execute, and its description for messages."""
         if not command:
             raise TypeError("which program? Give its words, or a function")
         if callable(command[0]):
-            return remote_call.prepare(self._call_file(), command[0], command[1:], {}), _as_call(command[0])
-        words = [str(word) for word in command]
-        told = shlex.join(words).replace("\n", " ")
-        if words[0] == "python":
-            words[0] = sys.executable
-            if words[1:] and words[1].endswith(".py") and not (self.folder / words[1]).exists():
-                words[1] = str(Path(words[1]).absolute())  # a script of the project
-        return words, told if len(told) <= 100 else f"{told[:97]}..."
+            return remote_call.prepare(self._call_file(), command[0], command[1:], {}), _describe_call(command[0])
+        argv = [str(word) for word in command]
+        shown = shlex.join(argv).replace("\n", " ")
+        if argv[0] == "python":
+            argv[0] = sys.executable
+            if argv[1:] and argv[1].endswith(".py") and not (self.folder / argv[1]).exists():
+                argv[1] = str(Path(argv[1]).absolute())  # a script of the project
+        return argv, shown if len(shown) <= 100 else f"{shown[:97]}..."
 
-    def _start(self, among: list[Program], words: list[str], told: str, env: Mapping[str, str] | None) -> Program:
+    def _start(self, into: list[Program], argv: list[str], shown: str, env: Mapping[str, str] | None) -> Program:
         number = len(self.programs) + len(self.commands) + 1
         environment = {**self.environment, **(self.clock.environment if self.clock else {}), **(env or {})}
-        words = self._host.command(*words) if isinstance(self._host, Host) else words
+        argv = self._host.command(*argv) if isinstance(self._host, Host) else argv
         name = self.name if number == 1 else f"{self.name}.{number}"
-        among.append(Program(self._scene, name, told, words, cwd=self.folder, env=environment))
-        return among[-1]
+        into.append(Program(self._scene, name, shown, argv, cwd=self.folder, env=environment))
+        return into[-1]
 
     def _call_file(self) -> Path:
         return self._scene.keeper.folder / f"{self.name}-{next(self._calls)}.call"
 
-    def _strike(self, how: Callable[[Program], object]) -> None:
+    def _for_each_running(self, action: Callable[[Program], object]) -> None:
         running = [program for program in (*self.programs, *self.commands) if program.running]
         if not running:
             raise ProcessLookupError(f"nothing runs on {self.name}, so nothing was struck")
         for program in running:
-            with contextlib.suppress(ProcessLookupError):  # it has ended just now
-                how(program)
+            with contextlib.suppress(ProcessLookupError):  # it has just exited
+                action(program)
 
     def _hosts(self, others: tuple[Machine | str, ...]) -> list[Host]:
         hosts = {host.name: host for host in self.host.network.hosts if host is not self.host}
@@ -199,7 +199,7 @@ class Machine:
         return [hosts[name] for name in names]
 
 
-def _as_call(function: object) -> str:
+def _describe_call(function: object) -> str:
     return f"{getattr(function, '__name__', 'a function')}()"
 
 

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The machines that one test commands, their way to its group, and the story of what happened on them.
+"""The machines of one test, their route to its group, and the timeline of what happened on them.
 
     with Group(3) as group, Machines(group.environment()) as machines:
         web1, web2 = machines("web1", "web2")
         server = web1.start("python", "-m", "shop")
 
-Each is a host of a `Network`. The group is outside of that, so one more host, "group", passes connections on to its
-replicas. Where the system allows no network, machines share this host's: all works but what is about links.
+Each is a host of a `Network`. The group is outside it, so one more host, "group", relays connections to the replicas.
+Where the system allows no such network, machines share this host's, and everything but link faults works.
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ from dthreading.testing.story import tell
 __all__ = ["Machines"]
 
 TIMEOUT_S: Final = 60.0
-"""For whatever a test waits for: long enough for a busy host."""
+"""The default timeout for all waits of a test; long enough for a busy host."""
 
 LEASE_S: Final = 3.0
-"""Of the programs, unless DTHREADING_LEASE says otherwise: a test waits for its end again and again."""
+"""The programs' lease, unless DTHREADING_LEASE is set. It is short, since tests often wait for it to expire."""
 
 GATEWAYS: Final = ("group", "outside")
-"""The hosts that stand for the replicas, and for servers beside the test."""
+"""The hosts that relay to the replicas, and to the servers given to `expose`."""
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 
 
 class Machines:
-    """See above. A context manager that leaves nothing.
+    """Creates machines by name when it is called. A context manager that cleans up everything.
 
     Args:
         group: the variables that lead a program to its group, as `Group.environment` gives them; None: there is none.
-        seed: of each nemesis that is given none.
+        seed: the default seed of `nemesis`.
 
     """
 
@@ -66,13 +66,13 @@ class Machines:
         self._seed = seed
         self._machines: dict[str, Machine] = {}
         self._gateways: dict[str, Host] = {}
-        self._ending = contextlib.ExitStack()
-        self._network = self._connect()
-        keeper = self._network.keeper if isinstance(self._network, Network) else self._ending.enter_context(Reaper())
+        self._cleanup = contextlib.ExitStack()
+        self._network = self._make_network()
+        keeper = self._network.keeper if isinstance(self._network, Network) else self._cleanup.enter_context(Reaper())
         self._scene = Scene(keeper, TIMEOUT_S)
         self._servers = tuple(filter(None, self._group.get("DTHREADING_SERVERS", "").split(",")))
         if self._servers:
-            self._group["DTHREADING_SERVERS"] = ",".join(self._lead_to(server, "group") for server in self._servers)
+            self._group["DTHREADING_SERVERS"] = ",".join(self._relay_to(server, "group") for server in self._servers)
 
     def __repr__(self) -> str:
         return f"<Machines {', '.join(self._machines)}>"
@@ -88,7 +88,7 @@ class Machines:
     @overload
     def __call__(self, name: str, other: str, /, *more: str, clocks: bool = False) -> tuple[Machine, ...]: ...
     def __call__(self, *names: str, clocks: bool = False) -> Machine | tuple[Machine, ...]:
-        """The machine of that name, or those of several; new ones are made. With `clocks` each has its own."""
+        """The machine of that name, or a tuple for several names, created on first use. `clocks` gives each a clock."""
         found = tuple(self._machine(name) for name in names)
         for machine in found:
             if clocks and machine.clock is None:
@@ -97,7 +97,7 @@ class Machines:
 
     @property
     def timeout(self) -> float:
-        """Seconds, for each thing that the test waits for. It may be set."""
+        """The timeout for each wait of the test, in seconds. It may be set."""
         return self._scene.timeout
 
     @timeout.setter
@@ -106,7 +106,7 @@ class Machines:
 
     @property
     def network(self) -> Network:
-        """The links between them all.
+        """The network that connects the machines.
 
         Raises:
             NotHere: this system has none.
@@ -117,11 +117,11 @@ class Machines:
         return self._network
 
     def expose(self, server: str) -> str:
-        """Lets the machines reach a server that the test reaches at HOST:PORT, its database for one: where they do."""
-        return self._lead_to(server, "outside")
+        """Lets the machines reach a server that the test reaches at HOST:PORT. Returns the address for them to use."""
+        return self._relay_to(server, "outside")
 
     def nemesis(self, *kinds: str, on: Iterable[Machine | Program | str] = (), **how: Any) -> ProgramNemesis:
-        """Strikes the programs that were started, or those `on` some machines, while its context lasts.
+        """A context manager that injects faults into the programs from `start`; with `on`, only into some of them.
 
         Args:
             kinds: "pause", "kill", "cut", "clock".
@@ -146,12 +146,12 @@ class Machines:
         return ProgramNemesis(self._scene, victims, self._sessions, *kinds, **{"seed": self._seed, **how})
 
     def check(self) -> None:
-        """Raises AssertionError if a program has failed by itself, and the test has not looked at its status."""
+        """Raises AssertionError if a program has failed by itself and the test has not read its status."""
         if failures := [program.failure for program in self._programs() if program.failure]:
             raise AssertionError("\n".join(failures))
 
     def story(self) -> str:
-        """In order: what was done to the programs, what they printed, and what they did to a `Resource`."""
+        """A timeline of what was done to the programs, what they printed, and what they did to a `Resource`."""
         names = {f"process {pid}": program.name for program in self._programs() for pid in program.pids}
         named = functools.partial(re.sub, r"(?:MainThread of )?(process \d+)", lambda it: names.get(it[1], it[0]))
         events = [*self._scene.events, *(event for program in self._programs() for event in program.events())]
@@ -165,18 +165,18 @@ class Machines:
         return (shared if events and isinstance(self._network, NotHere) else "") + tell(events, self._began)
 
     def close(self) -> None:
-        """All programs are killed, and the machines are gone with their files."""
-        with self._ending:
+        """Kills all programs, and removes the machines with their files."""
+        with self._cleanup:
             for program in self._programs():
                 program.close()
 
     # --- inside
 
-    def _connect(self) -> Network | NotHere:
+    def _make_network(self) -> Network | NotHere:
         if self._group and importlib.util.find_spec("cryptography") is None:
             return NotHere("links between machines are encrypted, which needs: pip install 'dthreading[server]'")
         try:
-            network = self._ending.enter_context(Network())
+            network = self._cleanup.enter_context(Network())
             if self._group:
                 self._gateways["group"] = network.host("group", "10.77.255.1")
         except NotHere as reason:
@@ -197,7 +197,7 @@ class Machines:
         return self._machines[name]
 
     def _environment(self) -> dict[str, str]:
-        """The test's, in which `import` finds what the test finds."""
+        """The environment for programs: the test's, with the test's import path."""
         return {
             **({"DTHREADING_LEASE": f"{LEASE_S:g}"} if self._group else {}),
             **os.environ,
@@ -207,7 +207,7 @@ class Machines:
             "PYTHONUNBUFFERED": "1",
         }
 
-    def _lead_to(self, server: str, gateway: str) -> str:
+    def _relay_to(self, server: str, gateway: str) -> str:
         host, _, port = server.rpartition(":")
         if not host or not port.isdecimal():
             raise ValueError(f"{server!r} is not HOST:PORT")
@@ -217,21 +217,26 @@ class Machines:
             self._gateways[gateway] = self._network.host(gateway, "10.77.255.2")
         connect = functools.partial(socket.create_connection, (host.strip("[]"), int(port)))
         relay = Relay(self._gateways[gateway].listen(), connect)
-        self._ending.callback(relay.close)
+        self._cleanup.callback(relay.close)
         return f"{self._gateways[gateway].address}:{relay.port}"
 
     def _programs(self) -> list[Program]:
         return [one for machine in self._machines.values() for one in (*machine.programs, *machine.commands)]
 
     def _sessions(self) -> list[dict[str, Any]]:
-        """Those that the group knows; none while no replica answers."""
+        """The group's sessions; none while no replica answers."""
         settings = config.Settings(servers=self._servers, secret=self._group.get("DTHREADING_SECRET_FILE"))
         answers = (ask_each(settings, [server], "sessions", (), ANSWER_S)[0] for server in self._servers)
         return next((list(rows) for rows in answers if rows is not None), [])
 
 
 def _import_path() -> list[str]:
-    """The test's, without what the interpreter finds by itself: that would come before the standard library."""
+    """`sys.path` without the interpreter's own entries, which in PYTHONPATH would precede the standard library."""
     standard = Path(os.__file__).parent
-    itself = {standard, standard / "lib-dynload", *map(Path, site.getsitepackages()), Path(site.getusersitepackages())}
-    return list(dict.fromkeys(str(Path(path).absolute()) for path in (*sys.path, "") if Path(path) not in itself))
+    defaults = {
+        standard,
+        standard / "lib-dynload",
+        *map(Path, site.getsitepackages()),
+        Path(site.getusersitepackages()),
+    }
+    return list(dict.fromkeys(str(Path(path).absolute()) for path in (*sys.path, "") if Path(path) not in defaults))

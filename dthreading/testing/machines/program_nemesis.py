@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A nemesis for the programs of a test. It strikes where that hurts: while the victim holds something."""
+"""Injects faults into the programs of a test, at the worst moment: while the victim holds something."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from dthreading.testing.nemesis import Striker
 __all__ = ["ProgramNemesis"]
 
 STARTS_S: Final = 10.0
-"""A victim may take so long from its start to its first word with the group."""
+"""How long to wait for a newly started victim to open a session."""
 
 AIM_S: Final = 3.0
-"""A victim that holds nothing for so long is struck all the same."""
+"""After this long, a victim is struck even if it holds nothing."""
 
 RUNS_S: Final = 0.003
-"""How long a victim goes on, at most, before the nemesis looks again whether this is the moment."""
+"""How long a victim runs at most before it is stopped and examined again."""
 
-LOOK_S: Final = 0.05
-"""Between two looks for a victim, or for the end of its lease."""
+POLL_S: Final = 0.05
+"""The polling interval while waiting for a victim, or for its lease to expire."""
 
 LEASES: Final = 1.5
-"""For so many leases a victim is kept silent whom the group spares."""
+"""For how many leases a victim stays silent if the group spares its session."""
 
 JUMPS_S: Final = (1, 60, 3600, 86400)
-"""By how much a clock is moved, forward or back."""
+"""The amounts by which a clock is shifted, forward or back."""
 
 
 class ProgramNemesis(Striker):
-    """Made by `Machines.nemesis`.
+    """The nemesis that `Machines.nemesis` returns.
 
     Args:
-        scene: where the story is kept.
-        victims: gives those who may be struck.
-        sessions: gives all that the group knows.
-        kinds: what is done to them.
+        scene: where events are recorded.
+        victims: returns the programs that may be struck, with their machines.
+        sessions: returns the group's sessions.
+        kinds: the kinds of faults.
         how: as for `Nemesis`.
 
     """
@@ -65,72 +65,72 @@ class ProgramNemesis(Striker):
 
     def _begin(self) -> bool:
         self._scene.note("nemesis", f"begins with seed={self.seed}: {', '.join(self._kinds)}")
-        return bool(self._living())
+        return bool(self._candidates())
 
-    def _patience_s(self) -> float:
+    def _timeout_s(self) -> float:
         return self._scene.timeout + self._every + self._lasts
 
-    def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
-        while not (living := self._living()):
-            if self._ending.wait(LOOK_S):
+    def _strike(self, kind: str, rng: random.Random, seconds: float) -> None:
+        while not (candidates := self._candidates()):
+            if self._ending.wait(POLL_S):
                 return
-        machine, program = luck.choice(living)
-        with contextlib.suppress(ProcessLookupError), contextlib.ExitStack() as mending:  # it may end at any moment
+        machine, program = rng.choice(candidates)
+        with contextlib.suppress(ProcessLookupError), contextlib.ExitStack() as undo:  # it may exit any time
             if kind == "clock":
-                jump = luck.choice(JUMPS_S) * luck.choice((-1, 1))
+                jump = rng.choice(JUMPS_S) * rng.choice((-1, 1))
                 machine.move_clock(jump)
-                mending.callback(machine.move_clock, -jump)
+                undo.callback(machine.move_clock, -jump)
                 self._struck(f"the clock of {machine.name} jumps by {jump:+} s")
             else:
-                mending.callback(program.signal, signal.SIGCONT)
-                holds = self._aim(program)
+                undo.callback(program.signal, signal.SIGCONT)
+                holds = self._stop_while_holding(program)
                 if self._ending.is_set() or not program.running:
                     return
                 self._scene.note(program.name, f"holds {holds}")
-                self._struck(f"{self._harm(kind, machine, program, mending)} while it holds {holds}")
+                self._struck(f"{self._inject(kind, machine, program, undo)} while it holds {holds}")
             if kind in {"pause", "cut"}:
-                self._outlast_lease(program)
+                self._wait_for_expiry(program)
             self._ending.wait(seconds)
 
-    def _harm(self, kind: str, machine: Machine, program: Program, mending: contextlib.ExitStack) -> str:
+    def _inject(self, kind: str, machine: Machine, program: Program, undo: contextlib.ExitStack) -> str:
         if kind == "pause":
             program.pause()
-            mending.callback(program.resume)
+            undo.callback(program.resume)
             return f"{program.name} is paused"
         if kind == "kill":
-            mending.enter_context(program.killed())
+            undo.enter_context(program.killed())
             return f"{program.name} is killed"
         machine.cut("group")
-        mending.callback(machine.mend, "group")
+        undo.callback(machine.mend, "group")
         program.signal(signal.SIGCONT)
         return f"{program.name} is cut off from the group"
 
-    def _aim(self, program: Program) -> str:
-        """Stops it, again and again, until it stands between a read and a write under a lock: what it holds then."""
+    def _stop_while_holding(self, program: Program) -> str:
+        """Stops the program repeatedly, until it is caught between a read and a write under a lock. Returns a
+        description of what it holds.
+        """
         while program.running and time.monotonic() < program.started + STARTS_S and not self._sessions(program):
-            if self._ending.wait(LOOK_S):
+            if self._ending.wait(POLL_S):
                 break
-        late = time.monotonic() + AIM_S
+        deadline = time.monotonic() + AIM_S
         while program.signal(signal.SIGSTOP) and not self._ending.is_set():
-            is_late = time.monotonic() > late
-            if is_late or _is_exposed(program):
+            is_late = time.monotonic() > deadline
+            if is_late or _is_mid_update(program):
                 holds = [thing for session in self._sessions(program) for thing in session["holds"]]
-                if is_late or (holds and _is_exposed(program)):  # once more: a signal takes a moment
+                if is_late or (holds and _is_mid_update(program)):  # check again: a signal takes a moment
                     return ", ".join(holds) or "nothing"
             program.signal(signal.SIGCONT)
             time.sleep(random.SystemRandom().uniform(0, RUNS_S))
         return "nothing"
 
-    def _outlast_lease(self, program: Program) -> None:
-        """Until its sessions have ended. The group spares one that holds nothing which anybody else wants."""
+    def _wait_for_expiry(self, program: Program) -> None:
+        """Waits until its sessions have expired. The group spares a session that holds nothing that others wait for."""
         began = time.monotonic()
-        while not self._ending.wait(LOOK_S):
-            everybody = self._all_sessions()
-            own = [session for session in everybody if _is_of(program, session)]
+        while not self._ending.wait(POLL_S):
+            sessions = self._all_sessions()
+            own = [session for session in sessions if _is_of(program, session)]
             held = {(session["namespace"], thing) for session in own for thing in session["holds"]}
-            wanted = {
-                (other["namespace"], thing) for other in everybody if other not in own for thing in other["waits"]
-            }
+            wanted = {(other["namespace"], thing) for other in sessions if other not in own for thing in other["waits"]}
             lease_s = max((session["ttl_ms"] / 1000 for session in own), default=0.0)
             if held.isdisjoint(wanted) and time.monotonic() > began + LEASES * lease_s:
                 self._scene.note(program.name, "has no lease any more")
@@ -139,7 +139,7 @@ class ProgramNemesis(Striker):
     def _sessions(self, program: Program) -> list[dict[str, Any]]:
         return [session for session in self._all_sessions() if _is_of(program, session)]
 
-    def _living(self) -> list[tuple[Machine, Program]]:
+    def _candidates(self) -> list[tuple[Machine, Program]]:
         return [(machine, program) for machine, program in self._victims() if program.running and not program.paused]
 
 
@@ -148,7 +148,7 @@ def _is_of(program: Program, session: dict[str, Any]) -> bool:
     return bool(pid.isdecimal()) and program.has(int(pid))
 
 
-def _is_exposed(program: Program) -> bool:
-    """Whether it has read a `Resource` and not written it yet. Of one that uses none, any moment may be that."""
+def _is_mid_update(program: Program) -> bool:
+    """Whether it has read a `Resource` and not written it yet. Always true for a program that uses none."""
     reading = [reads for one in resource.in_use() for pid, reads in one.readers().items() if program.has(pid)]
     return any(reading) or not reading

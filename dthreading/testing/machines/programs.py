@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One program that a test has started on a machine: what it says, how it ends, and what may be done to it."""
+"""One program that a test has started on a machine: its output, its exit status, and signals to it."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from dthreading.testing.story import LAST_LINES, Event
 __all__ = ["Program", "Scene"]
 
 LINES_MAX: Final = 100_000
-"""Of a program's output the last so many lines are kept: one that has run wild must not fill the memory."""
+"""How many of the last lines of output are kept, so that a runaway program does not fill the memory."""
 
 LINE_BYTES_MAX: Final = 1 << 16
 """A longer line is kept in pieces."""
 
 DRAINED_S: Final = 10.0
-"""Output that has not ended so long after its program is held open by a daemon, which has left the process group."""
+"""How long to wait for the end of output after an exit. A daemon that has left the process group may hold it open."""
 
 
 @dataclass
@@ -36,51 +36,51 @@ class Scene:
 
     keeper: Reaper
     timeout: float
-    """Seconds, for each thing that the test waits for."""
+    """The timeout for each wait of the test, in seconds."""
     events: list[Event] = field(default_factory=list)
 
     def note(self, who: str, what: str) -> None:
-        """That has happened just now."""
+        """Records an event at the current time."""
         self.events.append(Event(time.monotonic(), who, what))
 
 
 class Program:
-    """Made by `Machine.start`. It is a process group: what the program starts is paused with it, and ends with it."""
+    """A program from `Machine.start`. It is a process group: its children are paused and killed with it."""
 
-    def __init__(self, scene: Scene, name: str, command: str, words: list[str], **options: Any) -> None:
+    def __init__(self, scene: Scene, name: str, command: str, argv: list[str], **options: Any) -> None:
         self.name = name
         self.command = command
         self.pids: list[int] = []
-        """One for each time that it was started."""
+        """The process id of each start."""
         self.paused = False
         self._scene = scene
-        self._words = words
+        self._argv = argv
         self._options = options
         self._changed = threading.Condition()
         self._lines: deque[tuple[float, str, str]] = deque(maxlen=LINES_MAX)
-        """When, on which stream, and what."""
-        self._said = self._heard = 0
-        """How many lines there have been, and how many of them `wait_for` has passed."""
+        """(time, name of the stream, text) of each line."""
+        self._printed = self._consumed = 0
+        """How many lines it has printed, and how many of them `wait_for` has consumed."""
         self._status: int | None = None
         self._expected = False
-        """The test has ended it, or knows of its end."""
-        self._comes_back = False
+        """The test has stopped it, or has read its exit status."""
+        self._restarting = False
         self._start()
 
     def __repr__(self) -> str:
         state = "runs" if self._status is None else f"ended with status {self._status}"
         return f"<Program {self.name}: {self.command}, {state}>"
 
-    # --- what it does
+    # --- status and output
 
     @property
     def pid(self) -> int:
-        """Of its present process."""
+        """The id of its current process."""
         return self.pids[-1]
 
     @property
     def running(self) -> bool:
-        """Whether it has not ended. One that is paused has not."""
+        """Whether it has not exited; true while it is paused."""
         return self._status is None
 
     @property
@@ -91,99 +91,99 @@ class Program:
 
     @property
     def stdout(self) -> str:
-        """All that it has printed so far."""
+        """Its standard output so far."""
         return self._text("stdout")
 
     @property
     def stderr(self) -> str:
-        """The same of its standard error."""
+        """Its standard error so far."""
         return self._text("stderr")
 
     @property
     def output(self) -> str:
-        """Both, line by line as they came."""
+        """Both streams, with the lines in order of arrival."""
         return self._text("stdout", "stderr")
 
     def wait(self) -> int:
-        """Until it has ended: its exit status."""
+        """Waits until it has exited, and returns its exit status."""
         with self._changed:
             self._until(self._is_over)
             assert self.returncode is not None
             return self.returncode
 
     def check(self) -> None:
-        """Waits until it has ended, and raises `subprocess.CalledProcessError` unless its status is 0."""
+        """Waits until it has exited, and raises `subprocess.CalledProcessError` unless its status is 0."""
         if status := self.wait():
             error = subprocess.CalledProcessError(status, self.command, self.stdout, self.stderr)
-            error.add_note(self._last_words())
+            error.add_note(self._tail())
             raise error
 
     def wait_for(self, text: str) -> str:
-        """Until it prints a line with that text, after the line that was waited for last: that line.
+        """Waits for a line that contains `text`, after the one that the last call found, and returns it.
 
         Raises:
-            AssertionError: it has ended without.
+            AssertionError: it has exited without printing such a line.
 
         """
         with self._changed:
-            looked, deadline = self._heard, time.monotonic() + self._scene.timeout
+            scanned, deadline = self._consumed, time.monotonic() + self._scene.timeout
             while True:
-                fresh = list(itertools.islice(reversed(self._lines), self._said - looked))
-                looked = self._said
+                fresh = list(itertools.islice(reversed(self._lines), self._printed - scanned))
+                scanned = self._printed
                 while fresh:
                     if text in (line := fresh.pop()[2]):
-                        self._heard = self._said - len(fresh)
+                        self._consumed = self._printed - len(fresh)
                         return line.rstrip("\n")
                 if self._is_over():
                     ended = f"{self.name} has ended with status {self.returncode} and not said {text!r}"
-                    raise AssertionError(f"{ended}\n{self._last_words()}")
+                    raise AssertionError(f"{ended}\n{self._tail()}")
                 if time.monotonic() > deadline or not self._changed.wait(deadline - time.monotonic()):
-                    raise self._too_late(f"has not said {text!r}")
+                    raise self._timeout_error(f"has not said {text!r}")
 
     def send(self, line: str = "") -> None:
-        """A line for its standard input."""
+        """Writes a line to its standard input."""
         self.write(f"{line}\n".encode())
 
     def write(self, data: bytes, *, last: bool = False) -> None:
-        """Bytes for its standard input, which ends after the `last` ones. What it does not take is lost."""
+        """Writes to its standard input, and closes that if `last`. What it no longer reads is dropped."""
         stream = self._process.stdin
         assert stream is not None
-        with contextlib.suppress(BrokenPipeError, ValueError):  # it has ended
+        with contextlib.suppress(BrokenPipeError, ValueError):  # it has exited
             stream.write(data)
             stream.flush()
         if last:
             with contextlib.suppress(BrokenPipeError):
                 stream.close()
 
-    # --- what is done to it
+    # --- faults
 
     def kill(self) -> None:
-        """SIGKILL. Returns when it is gone."""
-        self._end(signal.SIGKILL, "is killed")
+        """Sends SIGKILL, and waits."""
+        self._signal_and_wait(signal.SIGKILL, "is killed")
 
     def stop(self) -> int:
-        """SIGTERM, and wait: its exit status."""
-        return self._end(signal.SIGTERM, "is asked to end")
+        """Sends SIGTERM, waits, and returns its exit status."""
+        return self._signal_and_wait(signal.SIGTERM, "is asked to end")
 
     def pause(self) -> None:
-        """It stands still (SIGSTOP), and nobody is told."""
-        self._strike(signal.SIGSTOP, "is paused")
+        """Sends SIGSTOP."""
+        self._signal_and_note(signal.SIGSTOP, "is paused")
         self.paused = True
 
     def resume(self) -> None:
-        """It goes on."""
-        self._strike(signal.SIGCONT, "goes on")
+        """Sends SIGCONT."""
+        self._signal_and_note(signal.SIGCONT, "goes on")
         self.paused = False
 
     def restart(self) -> None:
-        """The same command again; what runs is killed first."""
+        """Kills it if it is running, and starts the same command again."""
         with self.killed():
             pass
 
     @contextlib.contextmanager
     def killed(self) -> Iterator[None]:
-        """It is dead meanwhile, and started again after that. For whoever waits for it, it has not ended."""
-        self._comes_back = True
+        """Kills it on entry, and starts it again on exit. `wait` and `wait_for` do not take that for its end."""
+        self._restarting = True
         try:
             with contextlib.suppress(ProcessLookupError):
                 self.kill()
@@ -191,11 +191,11 @@ class Program:
             self._start()
         finally:
             with self._changed:
-                self._comes_back = False
+                self._restarting = False
                 self._changed.notify_all()
 
     def signal(self, number: int) -> bool:
-        """Sends that to all its processes. False: there are none."""
+        """Sends a signal to all its processes. Returns False if there are none."""
         with self._changed:
             return self._status is None and _signal(self.pid, number)
 
@@ -203,10 +203,10 @@ class Program:
 
     @property
     def failure(self) -> str:
-        """That it has failed by itself, where the test has not looked."""
+        """A description of its failure, if it has failed by itself and the test has not noticed; else ""."""
         if self._expected or not self._status:
             return ""
-        return f"{self.name} has ended with status {self._status}: {self.command}\n{self._last_words()}"
+        return f"{self.name} has ended with status {self._status}: {self.command}\n{self._tail()}"
 
     def has(self, pid: int) -> bool:
         """Whether that is one of its processes."""
@@ -216,34 +216,36 @@ class Program:
             return False
 
     def events(self) -> list[Event]:
-        """Its output."""
+        """Its output, as events of the timeline."""
         with self._changed:
             lines = list(self._lines)
-        told = LAST_LINES if not self._expected or (self._status or 0) > 0 else 0  # why it failed, or where it is
+        shown = (
+            LAST_LINES if not self._expected or (self._status or 0) > 0 else 0
+        )  # the last lines show why it failed or hangs
         return [
-            Event(at, self.name, f"| {line.rstrip()}", routine=number < len(lines) - told)
+            Event(at, self.name, f"| {line.rstrip()}", routine=number < len(lines) - shown)
             for number, (at, _, line) in enumerate(lines)
         ]
 
     def close(self) -> None:
-        """Nothing is left of it."""
+        """Kills it, and waits for its threads."""
         self.signal(signal.SIGKILL)
-        self._attending.join()
+        self._supervisor.join()
 
     # --- inside
 
     def _start(self) -> None:
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        process = self._scene.keeper.start_apart(self._words, **pipes, **self._options)
+        process = self._scene.keeper.start_apart(self._argv, **pipes, **self._options)
         with self._changed:
             self._process = process
             self.pids.append(process.pid)
             self.started = time.monotonic()
             self._status, self._expected, self.paused = None, False, False
         self._scene.note(self.name, f"starts as process {process.pid}: {self.command}")
-        self._attending = _thread(self._attend, process)
+        self._supervisor = _thread(self._supervise, process)
 
-    def _attend(self, process: subprocess.Popen[bytes]) -> None:
+    def _supervise(self, process: subprocess.Popen[bytes]) -> None:
         readers = [_thread(self._read, "stdout", process.stdout), _thread(self._read, "stderr", process.stderr)]
         status = process.wait()
         _signal(process.pid, signal.SIGKILL)
@@ -262,19 +264,19 @@ class Program:
             while line := stream.readline(LINE_BYTES_MAX):
                 with self._changed:
                     self._lines.append((time.monotonic(), name, line.decode(errors="replace")))
-                    self._said += 1
+                    self._printed += 1
                     self._changed.notify_all()
 
-    def _strike(self, number: int, what: str) -> None:
+    def _signal_and_note(self, number: int, what: str) -> None:
         with self._changed:
-            struck = Event(time.monotonic(), self.name, what)  # before whatever comes of it
+            event = Event(time.monotonic(), self.name, what)  # dated before its consequences
             if not self.signal(number):
-                raise ProcessLookupError(f"{self.name} has ended already, so nothing was struck\n{self._last_words()}")
-            self._scene.events.append(struck)
+                raise ProcessLookupError(f"{self.name} has ended already, so nothing was struck\n{self._tail()}")
+            self._scene.events.append(event)
 
-    def _end(self, number: int, what: str) -> int:
+    def _signal_and_wait(self, number: int, what: str) -> int:
         with self._changed:
-            self._strike(number, what)
+            self._signal_and_note(number, what)
             self._expected = True
             self.signal(signal.SIGCONT)
             self._until(lambda: not self.running)
@@ -282,22 +284,20 @@ class Program:
             return self._status
 
     def _is_over(self) -> bool:
-        return not self.running and not self._comes_back
+        return not self.running and not self._restarting
 
     def _until(self, has_ended: Callable[[], bool]) -> None:
         if not self._changed.wait_for(has_ended, self._scene.timeout):
-            raise self._too_late("has not ended")
+            raise self._timeout_error("has not ended")
 
-    def _too_late(self, what: str) -> TimeoutError:
-        return TimeoutError(
-            f"{self.name} {what} after {self._scene.timeout:g} s (machines.timeout)\n{self._last_words()}"
-        )
+    def _timeout_error(self, what: str) -> TimeoutError:
+        return TimeoutError(f"{self.name} {what} after {self._scene.timeout:g} s (machines.timeout)\n{self._tail()}")
 
     def _text(self, *streams: str) -> str:
         with self._changed:
             return "".join(line for _, stream, line in self._lines if stream in streams)
 
-    def _last_words(self) -> str:
+    def _tail(self) -> str:
         lines = self.output.splitlines()[-LAST_LINES:]
         return "\n".join(f"{self.name} | {line}" for line in lines) or f"{self.name} has printed nothing"
 
@@ -305,7 +305,7 @@ class Program:
 def _signal(group: int, number: int) -> bool:
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):  # the latter is what macOS says of the dead
+    except (ProcessLookupError, PermissionError):  # macOS raises the latter for zombies
         return False
     return True
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real hosts, reached by the user's own `ssh`, as a TOML file names them:
+"""Runs a test's replicas and workers on real hosts, over the user's own `ssh`. A TOML file lists the hosts:
 
     [a]
     ssh = "me@a.example"        # as typed after `ssh`, with options where there are any
@@ -29,14 +29,14 @@ from dthreading.testing.pipes import TEXT_PIPES, read_line, write_json
 __all__ = ["RealHost", "SshGroup", "read_hosts"]
 
 PORT: Final = 17450
-"""Of a replica: not the one where a group may serve that is no test's."""
+"""The replicas' port. It is not the default one, on which a production group may be serving."""
 
 HOLDER: Final = Path(__file__).with_name("ssh_holder.py")
 KEYS: Final = frozenset({"ssh", "address", "python"})
 
 
 class RealHost(NamedTuple):
-    """One of them."""
+    """One table of the hosts file."""
 
     name: str
     ssh: tuple[str, ...]
@@ -44,7 +44,7 @@ class RealHost(NamedTuple):
     python: str
 
     def command(self, line: str, *options: str) -> list[str]:
-        """What runs a line of shell there."""
+        """The command that runs a line of shell there."""
         return ["ssh", "-T", "-o", "BatchMode=yes", *options, *self.ssh, line]
 
     def holder_command(self, *options: str) -> list[str]:
@@ -53,10 +53,10 @@ class RealHost(NamedTuple):
 
 
 def read_hosts(path: Path) -> list[RealHost]:
-    """What the file names.
+    """Parses the hosts file.
 
     Raises:
-        ValueError: with the sentence that says what to change.
+        ValueError: the file is unreadable or invalid; the message says what to change.
 
     """
     try:
@@ -86,52 +86,52 @@ class SshSite(Site):
         self._host = host
         self._secret_file = secret_file
 
-    def start(self, keeper: Reaper, words: list[str], **options: Any) -> subprocess.Popen[Any]:
-        """Its output comes through ssh, and signals go there as lines."""
+    def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """Starts it under `ssh_holder`. Its output comes back through ssh."""
         order = {
             "files": {str(self._secret_file): self._secret_file.read_text()} if self._secret_file.exists() else {},
-            "words": [self._host.python, *words[1:]],
+            "words": [self._host.python, *command[1:]],
             "folder": str(options.pop("cwd")),
             "environment": {"PYTHONPATH": options.pop("env").get("PYTHONPATH", "")},
         }
         options["stdin"] = subprocess.PIPE
         process = keeper.start(self._host.holder_command(), **options)
-        _say(process, order)
+        _send(process, order)
         return process
 
     def signal(self, process: subprocess.Popen[Any], number: int) -> None:
-        _say(process, int(number))
+        _send(process, int(number))
 
 
 class SshGroup(Group):
-    """A group on real hosts, one replica on each of the first ones. Faults of their links are not ours to make."""
+    """A group on real hosts, one replica on each of the first ones. Link faults are not supported."""
 
     def __init__(self, size: int, hosts: list[RealHost]) -> None:
         if size > len(hosts):
             raise ValueError(f"{size} replicas need as many hosts, and there are {len(hosts)}")
         self._hosts = hosts
         self.control_sockets: dict[str, str] = {}
-        """Where a worker finds the `GroupServer`, by what has started it."""
+        """The path of the `GroupServer`'s socket on each host, by the command that starts a worker there."""
         self._holders: list[subprocess.Popen[Any]] = []
         super().__init__(size)
 
-    def make_way(self, control: Path) -> dict[str, str]:
-        """Each host gets the secret, and a socket that leads to `control` here. Returns, for each host, the command
-        that starts an interpreter there.
+    def prepare_hosts(self, control: Path) -> dict[str, str]:
+        """Copies the secret to each host, and forwards a socket from there to `control`. Returns, for each host, the
+        command that starts an interpreter there.
         """
         secret = {str(self.terms.secret_file): self.terms.secret_file.read_text()}
         for host in self._hosts:
             forwarding = "-o", "ExitOnForwardFailure=yes", "-R", f"{self._control_socket_of(host)}:{control}"
             holder = self.keeper.start(host.holder_command(*forwarding), **TEXT_PIPES)
             self._holders.append(holder)
-            _say(holder, {"files": secret, "remove": [str(self.directory), self._control_socket_of(host)]})
+            _send(holder, {"files": secret, "remove": [str(self.directory), self._control_socket_of(host)]})
         for host, holder in zip(self._hosts, self._holders, strict=True):
             if read_line(holder) != "ready\n":
                 raise NotHere(f"{host.name} cannot be used: `{shlex.join(['ssh', *host.ssh])}` did not get there")
-        return {host.name: self._starter(host) for host in self._hosts}
+        return {host.name: self._worker_command(host) for host in self._hosts}
 
     def close(self) -> None:
-        """Kill what runs and remove what was made, on all hosts."""
+        """Kills the replicas and removes their files, on all hosts."""
         self.kill()
         for holder in self._holders:
             holder.communicate()
@@ -140,8 +140,8 @@ class SshGroup(Group):
     def _control_socket_of(self, host: RealHost) -> str:
         return f"{self.terms.directory}-{host.name}.ctl"
 
-    def _starter(self, host: RealHost) -> str:
-        """A script with which execnet starts a worker as if it were here: it quotes its arguments for another shell."""
+    def _worker_command(self, host: RealHost) -> str:
+        """Writes a script by which execnet starts a worker there. It quotes its arguments for the remote shell."""
         script = self.terms.directory / f"worker-{host.name}"
         here = shlex.quote(str(Path.cwd()))
         *words, line = host.command(f"cd {here} && exec {shlex.quote(host.python)}")
@@ -153,13 +153,12 @@ class SshGroup(Group):
         return starter
 
     def replace(self, replica: Replica | str) -> Any:
-        """See `Group`. Where no host is free, the former one ends first."""
+        """As `Group.replace`. If no host is free, the old replica is killed first."""
         if len(self.replicas) == len(self._hosts) and self.find(replica).alive:
             self.kill(replica)
         return super().replace(replica)
 
-    def slow_disk(self, replica: Replica | str, seconds: float) -> None:  # noqa: ARG002 - a group's
-        """Not those of real hosts."""
+    def slow_disk(self, replica: Replica | str, seconds: float) -> None:  # noqa: ARG002 - as in `Group`
         raise NotHere("the disks of real hosts are not slowed by a test: --machines=N has replicas for that")
 
     def need_links(self) -> None:
@@ -172,6 +171,6 @@ class SshGroup(Group):
         return SshSite(name, self._hosts[number - 1], self.terms.secret_file)
 
 
-def _say(process: subprocess.Popen[Any], value: object) -> None:
-    with contextlib.suppress(BrokenPipeError):  # it has ended, which whoever reads from it finds out
+def _send(process: subprocess.Popen[Any], value: object) -> None:
+    with contextlib.suppress(BrokenPipeError):  # it has exited, which the next read shows
         write_json(process, value)

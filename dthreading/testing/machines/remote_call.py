@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Python function of a test, called in another process.
+"""Calls a Python function of a test in another process.
 
-The call is a pickle in a file, and its outcome one in a file beside it. Both are in the test's own folder.
+The call is pickled to a file, and its outcome to a file beside that. Both are in the test's private folder.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["outcome", "prepare"]
 
 
 def prepare(file: Path, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> list[str]:
-    """Writes the call down; the command that makes it.
+    """Writes the call to `file`, and returns the command that executes it.
 
     Raises:
         TypeError: it cannot be pickled.
@@ -37,22 +37,22 @@ def prepare(file: Path, function: Callable[..., Any], arguments: tuple[Any, ...]
 
 
 def outcome(file: Path) -> tuple[Any, BaseException | None]:
-    """What the function has returned, or raised; neither where its process has ended before that."""
+    """The function's (result, exception); (None, None) if its process exited before it had either."""
     answer = file.with_suffix(".answer")
     return pickle.loads(answer.read_bytes()) if answer.exists() else (None, None)  # noqa: S301 - the test's own
 
 
 def main() -> None:
-    """Makes the call."""
+    """Executes the call, in the other process."""
     file = Path(sys.argv[1])
     name, source, call = pickle.loads(file.read_bytes())  # noqa: S301 - the test's own
     _load(name, source)
     function, arguments, named = pickle.loads(call)  # noqa: S301 - the test's own
     try:
         answer = _pickled((function(*arguments, **named), None))
-    except Exception as error:  # noqa: BLE001 - it is raised where the call came from
+    except Exception as error:  # noqa: BLE001 - re-raised in the calling process
         traceback.print_exception(error.with_traceback(error.__traceback__ and error.__traceback__.tb_next))
-        with contextlib.suppress(Exception):  # not each survives a pickle: then the output tells of it
+        with contextlib.suppress(Exception):  # if it cannot be pickled, the traceback has to do
             answer = _pickled((None, error))
             pickle.loads(answer)  # noqa: S301 - just made
             file.with_suffix(".answer").write_bytes(answer)
@@ -61,7 +61,7 @@ def main() -> None:
 
 
 def _load(name: str, source: str | None) -> None:
-    """The function's module, also where pytest has given it a name by which `import` does not find it."""
+    """Imports the function's module, even if pytest has given it a name that `import` does not find."""
     if source is None or name == "__main__":
         return
     with contextlib.suppress(ModuleNotFoundError):

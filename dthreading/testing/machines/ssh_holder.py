@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs on a host that is reached by ssh: holds a program there, or only some files, for as long as somebody is at the
-other end of the connection.
+"""Runs at the far end of an ssh connection, and keeps a program or some files there only as long as that lasts.
 
-The first line of standard input is JSON: the `files` to write (path to text), the `words` of the program, its `folder`
-and `environment`. Each further line is the number of a signal for it. It is killed when the input ends. Without a
-program, what `remove` names goes then. It needs the standard library alone.
+The first line of standard input is JSON: the `files` to write (path to text), and the program's `words`, `folder` and
+`environment`. Each further line is the number of a signal for the program, which is killed at the end of input. Without
+a program, the paths in `remove` are removed then. It needs only the standard library.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from pathlib import Path
 
 
 def main() -> int:
-    """The exit code of the program."""
+    """Returns the exit code of the program."""
     order = json.loads(sys.stdin.readline())
     for name, text in order["files"].items():
         path = Path(name)
@@ -36,12 +35,12 @@ def main() -> int:
         return 0
     environment = {**os.environ, **order["environment"]}
     program = subprocess.Popen(order["words"], cwd=order["folder"], env=environment, stdin=subprocess.DEVNULL)
-    threading.Thread(target=_pass_on, args=(program,), daemon=True).start()
+    threading.Thread(target=_forward_signals, args=(program,), daemon=True).start()
     code = program.wait()
     return code if code >= 0 else 128 - code
 
 
-def _pass_on(program: subprocess.Popen[bytes]) -> None:
+def _forward_signals(program: subprocess.Popen[bytes]) -> None:
     for line in sys.stdin:
         program.send_signal(int(line))
     program.send_signal(signal.SIGKILL)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A network of hosts in one process: it makes their namespaces, and carries each packet from one to another itself.
+"""A network switch in user space: it creates the hosts' namespaces, and forwards every packet between them itself.
 
-So it may be late, lose packets, or cut one direction of a link, whatever the kernel has for that. A host is a network
-namespace with one device (TUN), whose other end is a descriptor here. Nothing is named and nothing is left: when this
-process ends, however that happens, the namespaces are gone as soon as nobody runs in them.
+So it can delay or drop packets, or cut one direction of a link, without kernel support for that. A host is a network
+namespace with one TUN device, whose other end is a descriptor here. The namespaces have no names, so once this process
+has exited they vanish with their last program.
 
-It is told what to do by lines of JSON on standard input, and answers each with a line. See `hosts`.
+It reads commands as lines of JSON on standard input, and answers each with a line. See `hosts`.
 """
 
 from __future__ import annotations
@@ -36,51 +36,49 @@ PLAIN_IPV4 = 0x45
 """The first byte of a packet without options."""
 
 BACKLOG_S = 1.0
-"""What would wait for longer than this before a slow link is lost, as where a router's memory is full."""
+"""A packet that would queue for longer than this at a rate-limited link is dropped, as by a router's full buffer."""
 
 
-class Route(NamedTuple):
-    """From one host to another."""
+class Link(NamedTuple):
+    """The properties of the link from one host to another."""
 
     delay_s: float = 0.0
     jitter_s: float = 0.0
     lose: float = 0.0
     overtake: float = 0.0
-    """This part of the packets does not wait for those before it."""
+    """The fraction of packets that do not wait for earlier ones."""
     rate: float = 0.0
-    """Bytes a second; 0: as many as come."""
+    """Bytes a second; 0 for no limit."""
     cut: bool = False
 
 
-PLAIN = Route()
+PLAIN = Link()
 
 
 class Switch:
-    """See above."""
-
     def __init__(self) -> None:
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._devices: dict[str, int] = {}
         self._names: dict[int, str] = {}
-        self._at: dict[bytes, str] = {}
-        """Who has an address."""
+        self._owners: dict[bytes, str] = {}
+        """The host that has each address."""
         self._flows: set[bytes] = set()
-        """The connections that packets were seen of, and those of them that are forgotten."""
+        """The TCP connections seen so far. Packets of those in `_forgotten` are dropped."""
         self._forgotten: set[bytes] = set()
-        self._ways: dict[tuple[str, str], Route] = {}
+        self._links: dict[tuple[str, str], Link] = {}
         self._free_at: dict[tuple[str, str], float] = {}
-        """When a link that has a rate has sent what it was given."""
+        """When each rate-limited link will have sent its backlog."""
         self._last_at: dict[tuple[str, str], float] = {}
-        """When the last packet arrives that is on its way there: who does not overtake comes after it."""
-        self._late: list[tuple[float, int, int, bytes]] = []
+        """When the last packet in flight on each link arrives. Later ones arrive after it, unless they overtake."""
+        self._delayed: list[tuple[float, int, int, bytes]] = []
         self._sequence = itertools.count()
-        self._luck = random.Random(7)
+        self._rng = random.Random(7)
         self._poll = select.epoll()
 
-    # --- what it is told
+    # --- commands
 
     def host(self, name: str, addresses: list[str]) -> dict[str, Any]:
-        """A new host: where its namespaces are."""
+        """Creates a host, and returns the paths of its namespaces."""
         self._unshare(CLONE_NEWNET | CLONE_NEWUTS, "no namespace of a network can be made")
         namespaces = {kind: os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in ("net", "uts")}
         socket.sethostname(name)
@@ -88,7 +86,7 @@ class Switch:
         fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE, IFF_TUN | IFF_NO_PI))
         _configure(struct.pack("16sH22x", b"lo", IFF_UP_RUNNING), SIOCSIFFLAGS)
         self._devices[name], self._names[device] = device, name
-        self._addressed(name, addresses)
+        self._assign(name, addresses)
         self._poll.register(device, select.EPOLLIN)
         return {kind: f"/proc/{os.getpid()}/fd/{descriptor}" for kind, descriptor in namespaces.items()}
 
@@ -102,33 +100,33 @@ class Switch:
         return {"user": f"/proc/{os.getpid()}/ns/user"}
 
     def move(self, name: str, namespace: str, addresses: list[str]) -> None:
-        """The host has other addresses from now on; what was sent to the old ones is lost."""
+        """Changes the host's addresses. Packets to the old ones are dropped."""
         descriptor = int(namespace.rpartition("/")[2])
         if self._libc.setns(descriptor, CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), "the namespace cannot be entered")
-        self._at = {address: owner for address, owner in self._at.items() if owner != name}
-        self._addressed(name, addresses)
+        self._owners = {address: owner for address, owner in self._owners.items() if owner != name}
+        self._assign(name, addresses)
 
-    def ways(self, sources: list[str], targets: list[str], **way: Any) -> None:
-        """How it is to get from each of some hosts to each of others. What is left out stays as it is."""
+    def ways(self, sources: list[str], targets: list[str], **changes: Any) -> None:
+        """Changes the link from each of `sources` to each of `targets`. Fields that are not given stay as they are."""
         for source in sources:
             for target in targets:
-                changed = self._ways.get((source, target), PLAIN)._replace(**way)
-                self._ways[source, target] = PLAIN if changed == PLAIN else changed
+                changed = self._links.get((source, target), PLAIN)._replace(**changes)
+                self._links[source, target] = PLAIN if changed == PLAIN else changed
 
     def forget(self) -> None:
-        """Every connection that there is by now: its packets are lost, as where a router translated its addresses."""
+        """Drops all further packets of existing connections, as a NAT does that has lost its table."""
         self._forgotten |= self._flows
 
-    def _unshare(self, kinds: int, complaint: str) -> None:
+    def _unshare(self, kinds: int, message: str) -> None:
         if self._libc.unshare(kinds):
             number = ctypes.get_errno()
-            raise OSError(number, f"{complaint} ({os.strerror(number)})")
+            raise OSError(number, f"{message} ({os.strerror(number)})")
 
-    def _addressed(self, name: str, addresses: list[str]) -> None:
+    def _assign(self, name: str, addresses: list[str]) -> None:
         parsed = [ipaddress.ip_address(text) for text in addresses]
         for address in parsed:
-            self._at[address.packed] = name
+            self._owners[address.packed] = name
             if address.version == 4:
                 inet = struct.pack("16sHH4s16x", DEVICE, socket.AF_INET, 0, address.packed)
                 mask = struct.pack("16sHH4s16x", DEVICE, socket.AF_INET, 0, bytes((255, 255, 0, 0)))
@@ -145,65 +143,65 @@ class Switch:
     # --- packets
 
     def run(self) -> None:
-        """Carry packets until nobody gives orders any more."""
+        """Forwards packets until the end of standard input."""
         self._poll.register(0, select.EPOLLIN)
-        orders = b""
+        unread = b""
         while True:
-            if self._late:
-                # Which is exact, where poll would be late by up to a millisecond at each packet.
-                select.select([self._poll], [], [], max(0.0, self._late[0][0] - time.monotonic()))
-            for descriptor, _ in self._poll.poll(0 if self._late else None):
+            if self._delayed:
+                # select() has an exact timeout; epoll would be up to a millisecond late for each packet.
+                select.select([self._poll], [], [], max(0.0, self._delayed[0][0] - time.monotonic()))
+            for descriptor, _ in self._poll.poll(0 if self._delayed else None):
                 if descriptor:
-                    self._carry(descriptor)
+                    self._forward(descriptor)
                     continue
-                came = os.read(0, 65536)
-                if not came:
+                data = os.read(0, 65536)
+                if not data:
                     return
-                *lines, orders = (orders + came).split(b"\n")
+                *lines, unread = (unread + data).split(b"\n")
                 for line in lines:
-                    self._obey(json.loads(line))
+                    self._execute(json.loads(line))
             now = time.monotonic()
-            while self._late and self._late[0][0] <= now:
-                _, _, target, packet = heapq.heappop(self._late)
+            while self._delayed and self._delayed[0][0] <= now:
+                _, _, target, packet = heapq.heappop(self._delayed)
                 _deliver(target, packet)
 
-    def _obey(self, order: dict[str, Any]) -> None:
+    def _execute(self, command: dict[str, Any]) -> None:
         try:
-            answer = getattr(self, order.pop("do"))(**order) or {}
+            answer = getattr(self, command.pop("do"))(**command) or {}
         except OSError as error:
             answer = {"error": error.strerror or str(error)}
         print(json.dumps(answer), flush=True)
 
-    def _carry(self, source: int) -> None:
+    def _forward(self, source: int) -> None:
         for _ in range(64):
             try:
                 packet = os.read(source, 65536)
             except BlockingIOError:
                 return
-            owner = self._at.get(packet[16:20] if packet[0] >> 4 == 4 else packet[24:40])
+            owner = self._owners.get(packet[16:20] if packet[0] >> 4 == 4 else packet[24:40])
             if owner is None or self._is_forgotten(packet):
                 continue
-            link = self._names[source], owner
-            way = self._ways.get(link, PLAIN)
-            if way is PLAIN:
+            pair = self._names[source], owner
+            link = self._links.get(pair, PLAIN)
+            if link is PLAIN:
                 _deliver(self._devices[owner], packet)
-            elif not way.cut and not (way.lose and self._luck.random() < way.lose):
-                self._send_late(link, way, packet)
+            elif not link.cut and not (link.lose and self._rng.random() < link.lose):
+                self._send_delayed(pair, link, packet)
 
-    def _send_late(self, link: tuple[str, str], way: Route, packet: bytes) -> None:
+    def _send_delayed(self, pair: tuple[str, str], link: Link, packet: bytes) -> None:
         now = at = time.monotonic()
-        if way.rate:
-            at = max(now, self._free_at.get(link, 0.0))
+        if link.rate:
+            at = max(now, self._free_at.get(pair, 0.0))
             if at - now > BACKLOG_S:
                 return
-            self._free_at[link] = at = at + len(packet) / way.rate
-        at += way.delay_s
-        if not (way.overtake and self._luck.random() < way.overtake):
-            at = self._last_at[link] = max(at + self._luck.random() * way.jitter_s, self._last_at.get(link, 0.0))
-        heapq.heappush(self._late, (at, next(self._sequence), self._devices[link[1]], packet))
+            self._free_at[pair] = at = at + len(packet) / link.rate
+        at += link.delay_s
+        if not (link.overtake and self._rng.random() < link.overtake):
+            at = self._last_at[pair] = max(at + self._rng.random() * link.jitter_s, self._last_at.get(pair, 0.0))
+        heapq.heappush(self._delayed, (at, next(self._sequence), self._devices[pair[1]], packet))
 
     def _is_forgotten(self, packet: bytes) -> bool:
-        """Whether it belongs to a connection that is; notes that there is such a one."""
+        """Registers the packet's connection, and returns whether that is forgotten."""
         ends = (packet[12:16] + packet[20:22], packet[16:20] + packet[22:24])
         if packet[0] != PLAIN_IPV4 or packet[9] != socket.IPPROTO_TCP:
             return False
@@ -218,7 +216,7 @@ def _configure(request: bytes, number: int) -> None:
 
 
 def _deliver(target: int, packet: bytes) -> None:
-    with contextlib.suppress(BlockingIOError):  # its queue is full: lost, as on any network
+    with contextlib.suppress(BlockingIOError):  # its queue is full: dropped, as on any network
         os.write(target, packet)
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The pytest plugin, once a run has asked for a group (`pytest_dthreading` has the options).
+"""Sets up the pytest plugin once a run has asked for a group (`pytest_dthreading` has the options).
 
-The process that the user starts has the group (`Starter`); each process that runs tests, the same one or a worker of
-pytest-xdist, has them in namespaces of their own, and gives them the group (`tests.Tests`).
+The process that the user starts owns the group (`Starter`). Each process that runs tests, that one or a worker of
+pytest-xdist, puts them in namespaces of their own and gives them the group (`tests.Tests`).
 """
 
 from __future__ import annotations
@@ -31,38 +31,40 @@ from dthreading.wire.processes import find
 __all__ = ["begin", "configure"]
 
 REPLICAS: Final = 3
-"""Where only machines are asked for."""
+"""The size of the group if only `--machines` is given."""
 
 RESTARTS_EACH: Final = 4
 """How often a worker may be replaced; one that cannot start would be replaced for ever."""
 
 RERUNS_PORT: Final = "sock_port"
-"""Where pytest-rerunfailures tells a worker the port on which it listens, on the loopback of the starting process."""
+"""The key in `workerinput` for the loopback port on which pytest-rerunfailures listens in the starting process."""
 
 ISOLATION: Final = pytest.StashKey[Isolation]()
 
 
 def begin(config: pytest.Config) -> None:
-    """Before any `conftest.py` is imported."""
+    """Called before any `conftest.py` is imported."""
     _isolate(config)
     config.pluginmanager.register(RerunBridge())
 
 
 class RerunBridge:
-    """Leads pytest-rerunfailures, on a worker's machine, to its other half in the starting process."""
+    """Relays the connection of pytest-rerunfailures from a worker's machine to the starting process."""
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_configure(self, config: pytest.Config) -> None:
         """Runs before pytest-rerunfailures connects."""
-        told = getattr(config, "workerinput", {})
-        if config.option.machines is not None and RERUNS_PORT in told:
-            relay = Relay(socket.create_server(("127.0.0.1", 0)), RemoteGroup(told["dthreading"]["control"]).passage)
+        workerinput = getattr(config, "workerinput", {})
+        if config.option.machines is not None and RERUNS_PORT in workerinput:
+            relay = Relay(
+                socket.create_server(("127.0.0.1", 0)), RemoteGroup(workerinput["dthreading"]["control"]).passage
+            )
             config.add_cleanup(relay.close)
-            told[RERUNS_PORT] = relay.port
+            workerinput[RERUNS_PORT] = relay.port
 
 
 def _isolate(config: pytest.Config) -> Isolation:
-    """The `Isolation` of this process, which watches all use from the first call of this on."""
+    """The `Isolation` of this process. The first call creates it, and so begins to track the use of proxies."""
     if ISOLATION not in config.stash:
         config.stash[ISOLATION] = Isolation()
         config.add_cleanup(config.stash[ISOLATION].end)
@@ -70,15 +72,15 @@ def _isolate(config: pytest.Config) -> Isolation:
 
 
 def configure(config: pytest.Config) -> None:
-    """Give this process its part."""
+    """Registers the plugins for this process, as a worker or as the starting process."""
     if hasattr(config, "workerinput"):
         _configure_worker(config, config.workerinput)
     elif not config.option.help and not config.option.collectonly:
         _configure_starter(config)
 
 
-def _configure_worker(config: pytest.Config, told: dict[str, Any]) -> None:
-    if not (given := told.get("dthreading")):
+def _configure_worker(config: pytest.Config, workerinput: dict[str, Any]) -> None:
+    if not (given := workerinput.get("dthreading")):
         return
     group = RemoteGroup(given["control"])
     config.add_cleanup(group.close)
@@ -105,19 +107,18 @@ def _configure_starter(config: pytest.Config) -> None:
 
 
 class NoMachines:
-    """There are no machines here, so no test runs."""
+    """Skips all tests, where the machines that were asked for are not available."""
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Skip every test, with the reason."""
         for item in items:
             item.add_marker(pytest.mark.skip(reason=SKIPPED + self._reason))
 
 
 class Starter:
-    """Has the group, from before the tests are collected until the very end of the process."""
+    """Owns the group, from before the tests are collected until the process exits."""
 
     def __init__(self, config: pytest.Config) -> None:
         option = config.option
@@ -126,7 +127,7 @@ class Starter:
             raise pytest.UsageError(f"--dthreading={size}: a group has 1, 3, 5 or 7 replicas")
         self._config = config
         self._workers = 0
-        """How many there have been."""
+        """How many workers have been started."""
         self.group = _group(config, size)
         config.add_cleanup(self.group.close)
         for replica in self.group.replicas:
@@ -141,17 +142,17 @@ class Starter:
             hosts = [self.group.machine(f"m{number + 1}") for number in range(int(option.machines))]
             self._distribute({host.name: shlex.join(host.command(sys.executable)) for host in hosts})
         elif isinstance(self.group, SshGroup) and self.server is not None:
-            self._distribute(self.group.make_way(self.server.path))
+            self._distribute(self.group.prepare_hosts(self.server.path))
 
     def _distribute(self, interpreters: dict[str, str]) -> None:
-        """One worker on each machine, by the command that starts an interpreter there."""
+        """Configures one worker on each machine, given the command that starts an interpreter there."""
         option = self._config.option
         option.tx = [f"popen//id={name}//python={command}" for name, command in interpreters.items()]
         option.dist = "each" if option.dist == "no" else option.dist
         option.maxworkerrestart = option.maxworkerrestart or str(RESTARTS_EACH * len(interpreters))
 
     def given(self) -> dict[str, Any]:
-        """What a process that runs tests has to know."""
+        """The settings for a process that runs tests."""
         run = str(find(os.getpid()) or os.getpid())
         dist = self._config.option.dist if self.is_distributed else ""
         return {
@@ -159,12 +160,12 @@ class Starter:
             "environment": self.group.environment(),
             "run": of_run(str(self._config.rootpath), run),
             "dist": dist,
-            "first": dist != "each" or not self._workers,  # of those that run a test together
+            "first": dist != "each" or not self._workers,  # among the workers that run the same test
         }
 
     @pytest.hookimpl(optionalhook=True, trylast=True)
     def pytest_configure_node(self, node: Any) -> None:
-        """A worker of pytest-xdist, also one that replaces another."""
+        """Called for each worker of pytest-xdist, including replacements."""
         given = node.workerinput["dthreading"] = self.given()
         self._workers += 1
         assert self.server is not None
@@ -175,13 +176,13 @@ class Starter:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any, error: object) -> None:
-        """Nobody need wait for that worker any more."""
+        """Lets the other workers stop waiting for that one."""
         assert self.server is not None
         self.server.parties.end(node.gateway.id, died=error is not None)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self) -> None:
-        """No test begins before the group is there."""
+        """Waits until the group is ready, before the first test."""
         try:
             for replica in self.group.replicas:
                 replica.wait_ready()
@@ -191,7 +192,7 @@ class Starter:
 
 
 def _group(config: pytest.Config, size: int) -> Group:
-    """Of the kind that was asked for."""
+    """The kind of group that the options ask for."""
     machines = config.option.machines
     if machines is None:
         return Group(size)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What modules did to shared objects when pytest imported them. It is done again in each test's namespace."""
+"""Records the calls that modules make to shared objects at import, and replays them in each test's namespace."""
 
 # ruff: noqa: SLF001 - this is about the insides of proxies
 
@@ -19,15 +19,15 @@ CALLS_MAX: Final = 1000
 """More would cost each test too much time."""
 
 OWNED: Final = kinds_of(Family.LOCK, Family.CONDITION)
-"""What is taken and given back leaves nothing."""
+"""Calls to these are not replayed: an acquire and its release leave no state."""
 
 
 class Imports:
-    """The calls, in order."""
+    """The recorded calls, in order."""
 
     def __init__(self) -> None:
         self.can_repeat = True
-        """False: their effects cannot be reproduced for each test."""
+        """Whether their effects can be reproduced for each test."""
         self._calls: list[tuple[Proxy, str, tuple[Any, ...], CallPolicy]] = []
 
     def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
@@ -50,5 +50,7 @@ class Imports:
         for proxy, *call in self._calls:
             if not proxy._proxy_settled:
                 proxy._proxy_settle()
-            ask: Any = getattr(proxy, "_shared_ask", proxy._ask)  # a user's object may have to bring its class
+            ask: Any = getattr(
+                proxy, "_shared_ask", proxy._ask
+            )  # an object of a user's class may have to add that first
             ask(*call)

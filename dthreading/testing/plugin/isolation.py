@@ -42,10 +42,10 @@ from dthreading.wire.processes import find
 __all__ = ["Isolation"]
 
 SETTLED_S: Final = 1.0
-"""What is still held after this long counts as left behind: some replicas learn of a release a moment later."""
+"""What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
 
 OURS: Final = frozenset({"dthreading", "contextlib"})
-"""The modules between a call and the line of the test that led to it."""
+"""The packages whose frames are skipped to find the test's line that made a call."""
 
 KEPT: Final = frozenset({"lease", "patience", "on_lost"})
 """The arguments of `configure` that mean the same in any group."""
@@ -54,10 +54,10 @@ CERTIFICATES: Final = ("DTHREADING_TLS_CERT", "DTHREADING_TLS_KEY", "DTHREADING_
 """These are for the project's real group, and would be used in place of the test group's secret."""
 
 HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
-"""What has to be given back. Who has called a user's object holds nothing."""
+"""The kinds that must be released. A call to an object of a user's class holds nothing."""
 
 QUEUES: Final = kinds_of(Family.QUEUE)
-"""Most programs that take an item never say task_done(), and harm nobody: only a queue that redelivers minds."""
+"""Most programs never call task_done(), which is harmless unless the queue redelivers."""
 
 
 class Leftover(NamedTuple):
@@ -71,7 +71,7 @@ class Leftover(NamedTuple):
 
 
 class _Abandoned(SystemExit):
-    """Ends a thread that its test has left behind. That test was blamed already, and the next one must not be."""
+    """Ends a thread that its test has left behind. That test has failed for it already, and the next one must not."""
 
 
 class Isolation:
@@ -80,29 +80,29 @@ class Isolation:
     def __init__(self) -> None:
         self.namespace = ""
         self.calls = 0
-        """How often this process has asked the group for something in the present namespace."""
+        """How often this process has used the group in the current namespace."""
         self.waits = Waits()
         self._environment: dict[str, str] = {}
-        self._outside = _variables()
-        self._kept: tuple[dict[str, str], dict[str, Any]] = {}, {}
+        self._original_variables = _variables()
+        self._project_settings: tuple[dict[str, str], dict[str, Any]] = {}, {}
         """The project's own settings: in the environment, and by `configure`."""
         self._imports = Imports()
         self._importing = True
-        self._furnished: set[str] = set()
-        """The namespaces in which the imports' calls were repeated."""
+        self._replayed: set[str] = set()
+        """The namespaces in which the imports' calls were replayed."""
         self._used: dict[int, weakref.ref[Proxy]] = {}
         self._lines: dict[str, tuple[str, Target]] = {}
-        """Where each object was last asked for, and by what target, as KIND NAME."""
+        """By KIND NAME: the source line of the last call that could wait or take something, and its target."""
         self._redelivering: set[str] = set()
-        """The queues whose items come back, unless somebody says task_done()."""
-        self._told: set[Leftover] = set()
-        """What was left by tests before, and is no fault of this one."""
-        self._blamed: set[Leftover] = set()
-        """What the last test has left."""
-        self._left_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-        self._replaced = Proxy._proxy_settle, Client.call
+        """The queues that redeliver items without a task_done()."""
+        self._reported: set[Leftover] = set()
+        """The leftovers that were already reported or excused."""
+        self._last_leftovers: set[Leftover] = set()
+        """The leftovers of the last test."""
+        self._closed_clients: weakref.WeakSet[Client] = weakref.WeakSet()
+        self._originals = Proxy._proxy_settle, Client.call
         self._excepthook: Any = None
-        self._watch()
+        self._patch()
 
     def belong_to(self, environment: dict[str, str]) -> None:
         """Sets the variables that locate the group. The programs that tests start inherit them."""
@@ -110,8 +110,8 @@ class Isolation:
         self.keep_settings()
 
     def keep_settings(self) -> None:
-        """What the project has set by now holds for all its tests, unless it is about which group they have."""
-        self._kept = _variables(), {name: value for name, value in config._given.items() if name in KEPT}
+        """Saves the project's current settings for all its tests, except those that select a group."""
+        self._project_settings = _variables(), {name: value for name, value in config._given.items() if name in KEPT}
 
     def end_imports(self) -> bool:
         """Called after collection. Returns whether the effects of the imports can be repeated for each test."""
@@ -120,7 +120,7 @@ class Isolation:
         self.keep_settings()
         if self._lines:
             self.excuse()
-        return self._imports.can_repeat and not self._told
+        return self._imports.can_repeat and not self._reported
 
     def enter(self, namespace: str) -> None:
         """Switches to that namespace, after giving back what this process holds elsewhere."""
@@ -128,7 +128,7 @@ class Isolation:
             return
         self.leave()
         self.namespace = namespace
-        variables, given = self._kept
+        variables, given = self._project_settings
         for name, value in {config.NAMING_VARIABLE: "auto", **variables}.items():
             os.environ.setdefault(name, value)
         for name in CERTIFICATES:
@@ -137,9 +137,9 @@ class Isolation:
         if given:
             config.configure(**given)
         if not namespace:
-            self._furnished.clear()
-        elif namespace not in self._furnished:
-            self._furnished.add(namespace)
+            self._replayed.clear()
+        elif namespace not in self._replayed:
+            self._replayed.add(namespace)
             importing, self._importing = self._importing, False
             self._imports.repeat()
             self._importing = importing
@@ -157,10 +157,10 @@ class Isolation:
             config._bound = here
 
     def leave(self) -> None:
-        """Give back all that this process has in a group, and forget the group."""
+        """Releases all that this process holds, and unbinds it from the group."""
         self._end_session()
         config.unbind()
-        for reference in [*self._used.values(), *private.values()]:  # a lock that was local has another's place
+        for reference in [*self._used.values(), *private.values()]:  # also private ones that have been shared
             proxy = reference()
             if proxy is not None and getattr(proxy, "_proxy_settled", False) and proxy._proxy_target.create:
                 named = proxy._proxy_named
@@ -170,21 +170,21 @@ class Isolation:
         self._used.clear()
         self._lines.clear()
         self._redelivering.clear()
-        self._told.clear()
+        self._reported.clear()
         self.calls = 0
 
     def end(self) -> None:
-        """Nothing is watched any more."""
+        """Removes the patches, and restores the environment."""
         self.leave()
-        Proxy._proxy_settle, Client.call = self._replaced  # type: ignore[method-assign]
+        Proxy._proxy_settle, Client.call = self._originals  # type: ignore[method-assign]
         for name in _variables():
             del os.environ[name]
-        os.environ.update(self._outside)
+        os.environ.update(self._original_variables)
 
     def _end_session(self) -> None:
         former = runtime._clients.pop(runtime._CLIENT, None)
         if former is not None:
-            self._left_clients.add(former)
+            self._closed_clients.add(former)
             former.close()
         process_records.forget_all()
 
@@ -192,42 +192,42 @@ class Isolation:
         if not issubclass(failure.exc_type, _Abandoned):
             self._excepthook(failure)
 
-    # --- what is left
+    # --- leftovers
 
     def leftovers(self) -> list[str]:
-        """What this process, or one that it has started and that still runs, holds or waits for: a line for each.
+        """A line for each thing that this process, or a running descendant, still holds or waits for.
 
-        Said once. What cannot be found out, since no replica answers, is not said.
+        Each is reported once. Nothing is reported if no replica answers.
         """
         deadline = time.monotonic() + SETTLED_S
-        while (left := self._left()) and time.monotonic() < deadline:
+        while (left := self._find_leftovers()) and time.monotonic() < deadline:
             time.sleep(0.02)
-        self._told.update(left)
-        self._blamed = set(left)
+        self._reported.update(left)
+        self._last_leftovers = set(left)
         return list(left.values())
 
     def give_back(self) -> None:
-        """Releases the leftovers, since the next test has the same namespace. What fixtures hold stays."""
+        """Releases the leftovers, since the next test has the same namespace. What fixtures hold is kept."""
         client = runtime.client()
-        own = {left for left in self._blamed if left.session == client.session}
+        own = {left for left in self._last_leftovers if left.session == client.session}
         settings = config.current()
-        for session in {left.session for left in self._blamed - own}:
+        for session in {left.session for left in self._last_leftovers - own}:
             ask_each(settings, settings.servers, "end", (session, "the end of a test"), SETTLED_S)
         known = {thing for thing, (_, target) in self._lines.items() if target.kind in HELD}
         held = {left for left in own if left.what == "holds" and left.thing in known}
         for left in held:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
                 _release(client, self._lines[left.thing][1])
-        self._told -= held
-        if own - held and all(left in own for left in self._told if left.session == client.session):
-            self._end_session()  # nothing else ends a wait, or sends an item back
-            Event(name="the next test").is_set()  # unnamed objects are put back where a namespace has no session
+        self._reported -= held
+        if own - held and all(left in own for left in self._reported if left.session == client.session):
+            self._end_session()  # the only way to end a wait or return an item
+            Event(name="the next test").is_set()  # a namespace without a session would be reset
 
     def excuse(self) -> None:
         """Accepts all present holds and waits, so that they are not reported as leftovers."""
-        self._told.update(self._left())
+        self._reported.update(self._find_leftovers())
 
-    def _left(self) -> dict[Leftover, str]:
+    def _find_leftovers(self) -> dict[Leftover, str]:
         if not self.calls and not _has_children():
             return {}
         process_records.stop_keeping()  # to the group a kept lock is held
@@ -244,16 +244,16 @@ class Isolation:
         for row in rows:
             is_own = session is not None and row["session"] == session.id
             if is_own or (row["namespace"] == self.namespace and _is_descendant(row["label"])):
-                left.update(self._left_by(row, is_own=is_own))
+                left.update(self._leftovers_of(row, is_own=is_own))
         return left
 
-    def _left_by(self, row: dict[str, Any], *, is_own: bool) -> Iterator[tuple[Leftover, str]]:
+    def _leftovers_of(self, row: dict[str, Any], *, is_own: bool) -> Iterator[tuple[Leftover, str]]:
         """The leftovers in one session's row that are not reported yet, each with its message."""
         who = "this test" if is_own else f"{row['label']}, which it has started,"
         for what in ("holds", "waits"):
             for thing in row[what]:
                 leftover = Leftover(row["session"], what, thing)
-                if leftover in self._told or (not is_own and thing.endswith(" (kept)")):
+                if leftover in self._reported or (not is_own and thing.endswith(" (kept)")):
                     continue
                 if what == "waits":
                     does = f"waits for {thing}"
@@ -266,10 +266,10 @@ class Isolation:
                 line = self._lines[thing][0] if is_own and thing in self._lines else ""
                 yield leftover, f"{who} still {does}" + (f", since {line}" if line else "")
 
-    # --- what is used
+    # --- tracking
 
-    def _watch(self) -> None:
-        settle, call = self._replaced
+    def _patch(self) -> None:
+        settle, call = self._originals
 
         @functools.wraps(settle)
         def settled(proxy: Proxy) -> None:
@@ -293,7 +293,7 @@ class Isolation:
                     self.waits.begin(thing, more[0] if more else by.get("timeout"))
                 answer = call(client, target, operation, arguments, policy, *more, **by)
             except DThreadingError:
-                if client in self._left_clients and not is_main:
+                if client in self._closed_clients and not is_main:
                     raise _Abandoned from None
                 raise
             finally:
@@ -316,7 +316,7 @@ def _is_of(proxy: Proxy | None, target: Target) -> bool:
 
 
 def _release(client: Client, target: Target) -> None:
-    """All that this process holds of a lock or semaphore, whichever thread took it, and whether a proxy is left."""
+    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy."""
     again = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
     if target.kind.endswith("Semaphore"):
         taken = process_records.record_of(Taken, target)

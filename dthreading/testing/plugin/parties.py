@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Workers that all run the same tests (`--dist=each`): how far each has come, and for whom nobody need wait."""
+"""Tracks workers that all run the same tests (`--dist=each`): which test each is in, and which have left it."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from typing import Final, NamedTuple
 __all__ = ["Gone", "Parties"]
 
 END: Final = sys.maxsize
-"""Where a worker is that has run all its tests."""
+"""The position of a worker that has run all its tests."""
 
 
 class Gone(NamedTuple):
-    """A worker that is through with a test, or has failed in it."""
+    """A worker that has finished a test, or has failed in it."""
 
     worker: str
     how: str
     failed: bool
     met: int | None
-    """How often it has come to the workers' barrier; None while it may come again."""
+    """How often it has waited at the workers' barrier; None while it may still do so."""
 
 
 class Parties:
-    """Kept beside the group. A test is known by its place in the run, and by which attempt at it this is."""
+    """Lives in the starting process. A test is identified by its position in the run and the number of the attempt."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -33,7 +33,7 @@ class Parties:
         self._gone: dict[tuple[int, int], dict[str, Gone]] = defaultdict(dict)
 
     def come(self, worker: str, test: int = -1, attempt: int = 0) -> None:
-        """It begins that test; without one, its run."""
+        """Records that the worker begins that test; without one, that it has started."""
         with self._changed:
             self._at[worker] = test, attempt
             self._changed.notify_all()
@@ -44,7 +44,7 @@ class Parties:
             self._gone[self._at[worker]][worker] = Gone(worker, how, failed, met)
 
     def end(self, worker: str, *, died: bool) -> None:
-        """It runs no more tests."""
+        """Records that the worker runs no more tests."""
         with self._changed:
             if not died:
                 self.come(worker, END)
@@ -58,7 +58,7 @@ class Parties:
             self._changed.wait_for(lambda: all(at >= test for at, _ in self._at.values()))
 
     def gone(self, worker: str) -> list[Gone]:
-        """The others that are through with the test that this one is in."""
+        """The other workers that have left the test that this one is in."""
         with self._changed:
             here = self._at[worker]
             ahead = {other: Gone(other, "is past it", False, 0) for other, at in self._at.items() if at > here}

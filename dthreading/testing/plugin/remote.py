@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Gives other processes of the same test run control of the group: the workers of pytest-xdist, and forked tests.
 
-`GroupServer` is beside the group, in the process that has started it. `RemoteGroup` has the methods of `Group` anywhere
-else on this host, also in its network namespaces. Orders and answers are lines of JSON on a Unix socket.
+`GroupServer` runs in the process that started the group. `RemoteGroup` offers the methods of `Group` anywhere else on
+this host, also in its network namespaces. Requests and replies are lines of JSON on a Unix socket.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from dthreading.testing.relay import carry
 
 __all__ = ["GroupServer", "RemoteGroup", "RemoteReplica"]
 
-ORDERS: Final = frozenset({
+GROUP_METHODS: Final = frozenset({
     "start", "stop", "kill", "restart", "pause", "resume", "grow", "replace", "partition", "cut", "delay", "heal",
     "leader", "slow_disk", "need_links", "keep_members", "drop_members",
 })  # fmt: skip
-"""The methods of a group that may be asked for."""
+"""The methods of a group that may be called remotely."""
 
-OF_PARTIES: Final = frozenset({"come", "leave", "gather", "gone"})
+PARTIES_METHODS: Final = frozenset({"come", "leave", "gather", "gone"})
 
 ERRORS: Final = {kind.__name__: kind for kind in (NotHere, TimeoutError, ValueError, AssertionError, TypeError)}
-"""The errors that keep their class on the way back."""
+"""The exceptions that keep their class in the caller; all others become RuntimeError."""
 
 
 class GroupServer:
@@ -47,57 +47,56 @@ class GroupServer:
         self.path = group.directory / "ctl"
         self.parties = Parties()
         self.passage = 0
-        """A port of this host's loopback, which workers on other machines reach through this server."""
+        """A loopback port of this host, which workers on other machines reach through this server."""
         self._group = group
         self._turn = threading.Condition()
         self._test = ""
-        self._inside = 0
+        self._users = 0
         self._ended: dict[str, str] = {}
-        """The replicas that a worker has ended in this test, and which."""
+        """The replicas that were killed or stopped in this test, each with the worker that did it."""
         server = self
 
-        class Visit(socketserver.StreamRequestHandler):
+        class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
-                with contextlib.suppress(OSError):  # it has gone
+                with contextlib.suppress(OSError):  # the client has gone
                     for line in self.rfile:
-                        server.obey(line, self)
+                        server.serve(line, self)
 
-        self._server = socketserver.ThreadingUnixStreamServer(str(self.path), Visit)
+        self._server = socketserver.ThreadingUnixStreamServer(str(self.path), Handler)
         self._server.daemon_threads = True
         self._server.block_on_close = False
         threading.Thread(target=self._server.serve_forever, args=(0.1,), name="dthreading-control", daemon=True).start()
 
     def close(self) -> None:
-        """Nobody comes in any more."""
         self._server.shutdown()
         self._server.server_close()
 
-    def obey(self, line: bytes, visit: socketserver.StreamRequestHandler) -> None:
-        """Does what one process asks for."""
+    def serve(self, line: bytes, handler: socketserver.StreamRequestHandler) -> None:
+        """Executes one request, and writes the reply."""
 
         def answer(value: Any) -> None:
-            visit.wfile.write(json.dumps(value, default=_named).encode() + b"\n")
+            handler.wfile.write(json.dumps(value, default=_to_json).encode() + b"\n")
 
         try:
-            order, arguments, named, worker = json.loads(line, object_hook=self._read)
-            if order == "take":
+            method, arguments, named, worker = json.loads(line, object_hook=self._from_json)
+            if method == "take":
                 with self.in_hand(*arguments):
                     answer(None)
-                    visit.rfile.readline()  # until it is done, or has died
+                    handler.rfile.readline()  # until it is done, or has died
                 answer(None)
-            elif order == "pass":
-                with socket.create_connection(("127.0.0.1", self.passage)) as beyond:
+            elif method == "pass":
+                with socket.create_connection(("127.0.0.1", self.passage)) as upstream:
                     answer(None)
-                    carry(visit.connection, beyond)
-            elif order in {"kill", "stop"}:
-                answer(self._end(order, arguments, worker))
+                    carry(handler.connection, upstream)
+            elif method in {"kill", "stop"}:
+                answer(self._kill_or_stop(method, arguments, worker))
             else:
-                answer(self._done(order, arguments, named))
-        except Exception as error:  # noqa: BLE001 - it is raised where the order came from
+                answer(self._call(method, arguments, named))
+        except Exception as error:  # noqa: BLE001 - re-raised in the client
             answer({"error": type(error).__name__, "says": str(error)})
 
-    def _done(self, order: str, arguments: list[Any], named: dict[str, Any]) -> Any:
-        match order:
+    def _call(self, method: str, arguments: list[Any], named: dict[str, Any]) -> Any:
+        match method:
             case "replicas":
                 return [[replica.name, replica.address] for replica in self._group.replicas]
             case "deeds":
@@ -106,13 +105,13 @@ class GroupServer:
                 return self._group.find(*arguments).alive
             case "log":
                 return self._group.find(*arguments).log()
-        if order in OF_PARTIES:
-            return getattr(self.parties, order)(*arguments)
-        if order not in ORDERS:
-            raise ValueError(f"a group cannot {order!r}")
-        return getattr(self._group, order)(*arguments, **named)
+        if method in PARTIES_METHODS:
+            return getattr(self.parties, method)(*arguments)
+        if method not in GROUP_METHODS:
+            raise ValueError(f"a group cannot {method!r}")
+        return getattr(self._group, method)(*arguments, **named)
 
-    def _end(self, order: str, replicas: list[Replica | str], worker: str) -> Any:
+    def _kill_or_stop(self, method: str, replicas: list[Replica | str], worker: str) -> Any:
         """Kills or stops replicas. Refuses if several workers, running the same line, would together end a majority."""
         chosen = {self._group.find(replica).name for replica in replicas or self._group.replicas}
         with self._turn:
@@ -124,38 +123,38 @@ class GroupServer:
                     " this test (--dist=each), so let one of them do what is to be done to the group"
                 )
             self._ended |= dict.fromkeys(chosen, worker)
-            return self._done(order, replicas, {})
+            return self._call(method, replicas, {})
 
-    def _read(self, said: dict[str, Any]) -> Any:
-        return self._group.find(said["replica"]) if "replica" in said else said
+    def _from_json(self, value: dict[str, Any]) -> Any:
+        return self._group.find(value["replica"]) if "replica" in value else value
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """As `Group.in_hand`, when no other test has it."""
+        """As `Group.in_hand`, after waiting until no other test has the group."""
         with self._turn:
-            self._turn.wait_for(lambda: not self._inside or self._test == test)
-            if not self._inside:
+            self._turn.wait_for(lambda: not self._users or self._test == test)
+            if not self._users:
                 self._group.put_back()
                 self._ended.clear()
             self._test = test
-            self._inside += 1
+            self._users += 1
         try:
             yield
         finally:
             with self._turn:
-                self._inside -= 1
-                self._turn.notify_all()  # they come once it is put back, also in vain
-                if not self._inside:
+                self._users -= 1
+                self._turn.notify_all()  # first, so that they also wake if the restore fails
+                if not self._users:
                     self._group.put_back()
 
 
-def _named(replica: Replica | RemoteReplica) -> dict[str, str]:
-    """How a replica travels."""
+def _to_json(replica: Replica | RemoteReplica) -> dict[str, str]:
+    """The JSON form of a replica."""
     return {"replica": replica.name}
 
 
 class RemoteReplica:
-    """A replica, as `RemoteGroup` has it: one object a replica."""
+    """A replica of a `RemoteGroup`, which has one such object for each name."""
 
     def __init__(self, group: RemoteGroup, name: str, address: str) -> None:
         self._group = group
@@ -167,7 +166,7 @@ class RemoteReplica:
 
     @property
     def alive(self) -> bool:
-        """Whether its process runs, or stands still."""
+        """Whether its process exists, running or paused."""
         return bool(self._group.tell("alive", self.name))
 
     def log(self) -> str:
@@ -176,49 +175,49 @@ class RemoteReplica:
 
 
 class RemoteGroup:
-    """The client of a `GroupServer`. Each order has a connection to itself, so that no thread waits for another's."""
+    """The client of a `GroupServer`. Concurrent requests use separate connections, so none waits for another."""
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._idle: list[Any] = []
         self._known: dict[str, RemoteReplica] = {}
 
-    def __getattr__(self, order: str) -> Any:
-        if order not in ORDERS:
-            raise AttributeError(order)
-        return functools.partial(self.tell, order)
+    def __getattr__(self, method: str) -> Any:
+        if method not in GROUP_METHODS:
+            raise AttributeError(method)
+        return functools.partial(self.tell, method)
 
     @property
     def replicas(self) -> list[RemoteReplica]:
-        """All that there are, whether they run or not."""
+        """All replicas, running or not."""
         return [
             self._known.setdefault(name, RemoteReplica(self, name, address)) for name, address in self.tell("replicas")
         ]
 
     @property
     def address(self) -> str:
-        """For clients, as DTHREADING_SERVERS takes it."""
+        """The addresses of all replicas, in the form of DTHREADING_SERVERS."""
         return ",".join(replica.address for replica in self.replicas)
 
     @property
     def deeds(self) -> list[str]:
-        """What the test that has it in hand has done to it."""
+        """What the current test has done to the replicas."""
         return list(self.tell("deeds"))
 
     def wait_until_ready(self) -> RemoteReplica:
-        """Until a majority has a leader, which this returns."""
+        """Waits until a majority has a leader, and returns that."""
         leader: RemoteReplica = until(lambda: self.tell("leader"), self.replicas)
         return leader
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """No other test has the replicas in hand meanwhile."""
+        """Keeps other tests from controlling the replicas meanwhile."""
         with self._connect() as stream:
-            self._say(stream, "take", test)
+            self._request(stream, "take", test)
             try:
                 yield
             finally:
-                self._say(stream, "done")  # answered when the group is as usual again
+                self._request(stream, "done")  # answered once the group is restored
 
     def passage(self) -> socket.socket:
         """A connection to the server's `passage`."""
@@ -226,20 +225,20 @@ class RemoteGroup:
         try:
             connection.connect(self._path)
             with connection.makefile("rwb", buffering=0) as stream:
-                self._say(stream, "pass")
+                self._request(stream, "pass")
         except BaseException:
             connection.close()
             raise
         return connection
 
-    def tell(self, order: str, *arguments: Any, **named: Any) -> Any:
-        """Give an order to the process that has the group; its answer."""
+    def tell(self, method: str, *arguments: Any, **named: Any) -> Any:
+        """Sends a request to the server, and returns its reply."""
         try:
             stream = self._idle.pop()
         except IndexError:
             stream = self._connect()
         try:
-            answer = self._say(stream, order, *arguments, **named)
+            answer = self._request(stream, method, *arguments, **named)
         except BaseException:  # after a timeout or Ctrl-C its answer may still come, and would be the next one's
             stream.close()
             raise
@@ -247,7 +246,6 @@ class RemoteGroup:
         return answer
 
     def close(self) -> None:
-        """Leave."""
         for stream in self._idle:
             stream.close()
 
@@ -256,17 +254,17 @@ class RemoteGroup:
             connection.connect(self._path)
             return connection.makefile("rwb")
 
-    def _say(self, stream: Any, order: str, *arguments: Any, **named: Any) -> Any:
+    def _request(self, stream: Any, method: str, *arguments: Any, **named: Any) -> Any:
         worker = f"{socket.gethostname()}:{os.getpid()}"
-        stream.write(json.dumps([order, arguments, named, worker], default=_named).encode() + b"\n")
+        stream.write(json.dumps([method, arguments, named, worker], default=_to_json).encode() + b"\n")
         stream.flush()
         line = stream.readline()
         if not line:
             raise ConnectionError("the process that started the group has ended")
-        return json.loads(line, object_hook=self._read)
+        return json.loads(line, object_hook=self._from_json)
 
-    def _read(self, said: dict[str, str]) -> RemoteReplica:
-        if "error" in said:
-            raise ERRORS.get(said["error"], RuntimeError)(said["says"])
-        name = said["replica"]
+    def _from_json(self, value: dict[str, str]) -> RemoteReplica:
+        if "error" in value:
+            raise ERRORS.get(value["error"], RuntimeError)(value["says"])
+        name = value["replica"]
         return self._known.get(name) or next(one for one in self.replicas if one.name == name)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The plugin in each process that runs tests: where a test lives, what it has in hand, and what its fixtures give."""
+"""The plugin's part in each process that runs tests: each test's namespace, its control of the group, and fixtures."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BARRIER: Final = "worker_barrier"
 BARRIER_S: Final = 120.0
 """The timeout of the workers' barrier; a longer wait means that a worker hangs."""
 
-IN_VAIN_S: Final = 2.0
+GRACE_S: Final = 2.0
 """How long a test may still wait after it has failed on another worker."""
 
 
@@ -44,16 +44,16 @@ class Tests:
         config: pytest's.
         isolation: of this process.
         group: the run's, or a `RemoteGroup`.
-        hand: whose `in_hand` gives it to one test at a time.
-        given: what `Starter.given` says.
+        arbiter: the object whose `in_hand` gives the group to one test at a time.
+        given: the result of `Starter.given`.
 
     """
 
     def __init__(
-        self, config: pytest.Config, isolation: Isolation, group: Any, hand: Any, given: dict[str, Any]
+        self, config: pytest.Config, isolation: Isolation, group: Any, arbiter: Any, given: dict[str, Any]
     ) -> None:
         self.group = group
-        self._hand = hand
+        self._arbiter = arbiter
         self._isolation = isolation
         self._given = given
         self._seed: int | None = config.option.nemesis_seed
@@ -64,28 +64,28 @@ class Tests:
         self._together: bool = given["dist"] == "each"
         self._order: dict[str, int] = {}
         self._runs: Counter[str] = Counter()
-        """How often each test has run here: some are tried again."""
-        self._wide: set[object] = set()
+        """How often each test has run here; plugins may rerun tests."""
+        self._wide_users: set[object] = set()
         """What outlives a test and uses the group: fixtures, or imports. All tests share one namespace meanwhile."""
         self._group_fixture: pytest.FixtureDef[Any] | None = None
         # Of the present test:
-        self._own_place = ""
-        self._ending = ExitStack()
-        self._in_hand = self._touched = self._failed = False
+        self._own_namespace = ""
+        self._cleanup = ExitStack()
+        self._has_control = self._needs_restore = self._failed = False
         self._logged: dict[str, int] = {}
         self._machines: Machines | None = None
         isolation.belong_to(given["environment"])
-        isolation.enter(self._place("imports"))
+        isolation.enter(self._namespace("imports"))
 
-    # --- where a test lives
+    # --- namespaces
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
-        """All modules are imported."""
+        """Called when all test modules are imported."""
         self._order = {item.nodeid: number for number, item in enumerate(session.items)}
         if self._isolation.end_imports():
             self._isolation.enter("")
         else:
-            self._wide.add("imports")
+            self._wide_users.add("imports")
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
@@ -93,31 +93,31 @@ class Tests:
         if self._pid != os.getpid():
             self._follow_fork()
         self._runs[item.nodeid] += 1
-        self._own_place = self._place(f"{item.nodeid} {self._runs[item.nodeid]}")
-        self._in_hand = self._touched = self._failed = False
+        self._own_namespace = self._namespace(f"{item.nodeid} {self._runs[item.nodeid]}")
+        self._has_control = self._needs_restore = self._failed = False
         self._machines = None
         self._isolation.waits.counts.clear()
         if self._together:
             self.group.tell("come", self._worker, self._order[item.nodeid], self._runs[item.nodeid])
-            self._ending.callback(self._leave, for_good=True)
-            self._ending.enter_context(self._isolation.waits.judged_by(self._judge_by_others))
+            self._cleanup.callback(self._leave, for_good=True)
+            self._cleanup.enter_context(self._isolation.waits.judged_by(self._judge_by_others))
         if "dthreading_group" in getattr(item, "fixturenames", ()) or item.get_closest_marker("nemesis"):
             if self._together:
                 self.group.tell("gather", self._order[item.nodeid])
-            self._take(item)
-        if not self._wide:
-            self._isolation.enter(self._own_place)
+            self._take_control(item)
+        if not self._wide_users:
+            self._isolation.enter(self._own_namespace)
         with _skipping():
             return (yield)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Under its nemesis, if it has one."""
-        with _skipping(), ExitStack() as meanwhile:
+        """Runs the test, under its nemesis if it has one."""
+        with _skipping(), ExitStack() as stack:
             if mark := item.get_closest_marker("nemesis"):
                 nemesis = Nemesis(self.group, *mark.args, **{"seed": self._seed, **mark.kwargs})
                 if self._given["first"]:
-                    meanwhile.enter_context(nemesis)
+                    stack.enter_context(nemesis)
             yield
             if self._machines is not None:
                 self._machines.check()
@@ -138,10 +138,10 @@ class Tests:
             if left:
                 pytest.fail("\n".join(left), pytrace=False)
         finally:
-            if not self._in_hand and (self._touched or "dthreading_group" in asked):
-                self._take(item)
-            self._ending.close()
-            if not self._wide:
+            if not self._has_control and (self._needs_restore or "dthreading_group" in asked):
+                self._take_control(item)
+            self._cleanup.close()
+            if not self._wide_users:
                 self._isolation.enter("")
             elif left:
                 self._isolation.give_back()
@@ -157,54 +157,54 @@ class Tests:
             return (yield)
         isolation, has_group = self._isolation, "dthreading_group" in fixturedef.argnames
         present = isolation.namespace
-        if not self._wide and not isolation.calls:
-            isolation.enter(self._place(f"{fixturedef.scope} {request.node.nodeid}"))
+        if not self._wide_users and not isolation.calls:
+            isolation.enter(self._namespace(f"{fixturedef.scope} {request.node.nodeid}"))
         calls = isolation.calls
-        ending = ExitStack()
-        fixturedef.addfinalizer(ending.close)  # the first one to be added is the last one to be called
+        cleanup = ExitStack()
+        fixturedef.addfinalizer(cleanup.close)  # the first one to be added is the last one to be called
         members = self.group.address if has_group else ""
         value = yield
         isolation.keep_settings()
         if has_group:
-            ending.callback(setattr, self, "_touched", True)
+            cleanup.callback(setattr, self, "_needs_restore", True)
             if self.group.address != members:
                 self.group.keep_members()
-                ending.callback(lambda: self.group.drop_members())  # noqa: PLW0108 - the group as it is had then
+                cleanup.callback(lambda: self.group.drop_members())  # noqa: PLW0108 - a fork may replace `self.group`
         if has_group or isolation.calls > calls:
-            self._wide.add(fixturedef)
-            ending.callback(self._wide.discard, fixturedef)
+            self._wide_users.add(fixturedef)
+            cleanup.callback(self._wide_users.discard, fixturedef)
             isolation.excuse()
-        elif not self._wide:
+        elif not self._wide_users:
             isolation.enter(present)
         return value
 
-    def _place(self, what: str) -> str:
-        # With the worker's name where no other one runs the same tests: one that is replaced may have died there.
-        place = f"{self._given['run']}: {'' if self._together else f'{self._worker} '}"
-        if len((place + what).encode()) <= NAME_BYTES_MAX:
-            return place + what
-        return f"{place}{uuid.uuid5(uuid.NAMESPACE_URL, what)}"
+    def _namespace(self, what: str) -> str:
+        # Includes the worker's name unless all run the same tests: a worker that died may have left state there.
+        prefix = f"{self._given['run']}: {'' if self._together else f'{self._worker} '}"
+        if len((prefix + what).encode()) <= NAME_BYTES_MAX:
+            return prefix + what
+        return f"{prefix}{uuid.uuid5(uuid.NAMESPACE_URL, what)}"
 
-    def _take(self, item: pytest.Item) -> None:
-        self._ending.enter_context(self._hand.in_hand(item.nodeid))
-        self._in_hand = True
+    def _take_control(self, item: pytest.Item) -> None:
+        self._cleanup.enter_context(self._arbiter.in_hand(item.nodeid))
+        self._has_control = True
         self._logged = {replica.name: len(replica.log()) for replica in self.group.replicas}
 
     def _follow_fork(self) -> None:
-        """In a child of pytest-forked. The replicas are no children of its own, so it asks for what it wants."""
+        """Switches to a `RemoteGroup` in a child of pytest-forked, of which the replicas are not children."""
         self._pid = os.getpid()
-        self.group = self._hand = RemoteGroup(self._given["control"])
+        self.group = self._arbiter = RemoteGroup(self._given["control"])
         fixture = self._group_fixture
         if fixture is not None and fixture.cached_result is not None:
             fixture.cached_result = self.group, fixture.cached_result[1], None
 
-    # --- when it fails
+    # --- failures
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(
         self, call: pytest.CallInfo[None]
     ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """The user's own frames, and what has happened around them."""
+        """Hides our frames in a failure's traceback, and adds what happened to the group and the machines."""
         if call.excinfo is None:
             return (yield)
         has_frames = getattr(call.excinfo.value, "pytrace", True)
@@ -214,16 +214,16 @@ class Tests:
             self._failed = True
             if self._together:
                 self._leave(for_good=False)
-            report.sections += [(title, text) for title, text in self._circumstances() if text]
+            report.sections += [(title, text) for title, text in self._report_sections() if text]
         return report
 
-    def _circumstances(self) -> Iterator[tuple[str, str]]:
+    def _report_sections(self) -> Iterator[tuple[str, str]]:
         if self._machines is not None:
             yield "What happened on the machines", self._machines.story()
         yield "What was done to the group", reports.deeds_line(self.group.deeds)
-        for replica in self.group.replicas if self._in_hand else ():
-            said = replica.log()[self._logged.get(replica.name, 0) :]
-            yield f"Log of the replica {replica.name}", reports.log_of_note(said)
+        for replica in self.group.replicas if self._has_control else ():
+            logged = replica.log()[self._logged.get(replica.name, 0) :]
+            yield f"Log of the replica {replica.name}", reports.log_tail(logged)
 
     def _leave(self, *, for_good: bool) -> None:
         met = self._isolation.waits.counts[f"Barrier {BARRIER}"] if for_good else None
@@ -233,16 +233,16 @@ class Tests:
         at_barrier = wait.thing == f"Barrier {BARRIER}"
         for gone in map(Gone._make, self.group.tell("gone", self._worker)):
             never_comes = at_barrier and gone.met is not None and gone.met < wait.number
-            if never_comes or (gone.failed and time.monotonic() - wait.since > IN_VAIN_S):
+            if never_comes or (gone.failed and time.monotonic() - wait.since > GRACE_S):
                 kind = threading.BrokenBarrierError if at_barrier else AssertionError
                 return kind(f"this test waits for {wait.thing}, and the worker {gone.worker} {gone.how}")
         return None
 
-    # --- what the fixtures give
+    # --- fixtures
 
     @contextmanager
     def machines(self) -> Iterator[Machines]:
-        """Machines that lead to the test's namespace in the run's group."""
+        """Machines whose programs use the test's namespace in the run's group."""
         if not self._given["first"]:
             pytest.skip("one worker commands the machines of a test")
         group = {**self._given["environment"], "DTHREADING_SERVERS": self.group.address}
@@ -265,7 +265,7 @@ class Tests:
                 pytrace=False,
             )
         barrier = dthreading.Barrier(self._workers, timeout=BARRIER_S, name=BARRIER)
-        self._isolation.settle(barrier, self._own_place)  # also where tests share a namespace: one may break it
+        self._isolation.settle(barrier, self._own_namespace)  # also where tests share a namespace: one may break it
         return barrier
 
 
@@ -277,7 +277,7 @@ def _judge_by_timeout(machines: Machines, wait: Wait) -> Exception | None:
 
 @contextmanager
 def _skipping() -> Iterator[None]:
-    """What this system cannot do is no failure of the test."""
+    """Turns NotHere into a skip."""
     try:
         yield
     except NotHere as reason:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends a test's wait at a shared object when it is in vain: whoever was to end it has failed, or is long overdue."""
+"""Interrupts a test's wait for a shared object once that is hopeless: another worker has failed, or it is overdue."""
 
 from __future__ import annotations
 
@@ -14,12 +14,11 @@ from typing import Final, NamedTuple
 
 __all__ = ["Wait", "Waits"]
 
-LOOK_S: Final = 0.2
-"""Between two looks at a wait."""
+POLL_S: Final = 0.2
+"""The polling interval."""
 
 WAKE: Final = signal.SIGURG
-"""Wakes the main thread, whose call is undone as after Ctrl-C. Hardly anybody else uses it, and by default it is
-ignored."""
+"""Interrupts the main thread, whose call is undone as after Ctrl-C. Few programs use it; by default it is ignored."""
 
 
 class Wait(NamedTuple):
@@ -28,13 +27,13 @@ class Wait(NamedTuple):
     thing: str
     """As KIND NAME."""
     number: int
-    """It is the test's first, second, ... at that thing."""
+    """Which of the test's waits for that object this is, from 1."""
     timeout: float | None
     since: float
 
 
 class Waits:
-    """Those of this process's tests."""
+    """Tracks the waits of the main thread, and interrupts them."""
 
     def __init__(self) -> None:
         self.present: Wait | None = None
@@ -42,10 +41,10 @@ class Waits:
         self._judges: list[Callable[[Wait], Exception | None]] = []
         self._verdict: tuple[Wait, Exception] | None = None
         self._watched = 0
-        """The process that has a thread which looks."""
+        """The id of the process in which the polling thread runs; a forked child needs its own."""
 
     def begin(self, thing: str, timeout: float | None) -> None:
-        """The main thread may wait there from now on, until `present` is cleared."""
+        """Records that the main thread may be waiting, until `present` is cleared."""
         self.counts[thing] += 1
         self.present = Wait(thing, self.counts[thing], timeout, time.monotonic())
 
@@ -67,10 +66,10 @@ class Waits:
             signal.signal(WAKE, former or signal.SIG_DFL)
 
     def _watch(self) -> None:
-        with contextlib.suppress(OSError, ValueError):  # the run has ended, and nobody can be asked
+        with contextlib.suppress(OSError, ValueError):  # the run is over, and the server is gone
             while True:
                 wait = self.present
-                time.sleep(LOOK_S)
+                time.sleep(POLL_S)
                 for judge in list(self._judges):
                     if wait is not None and wait is self.present and (error := judge(wait)):
                         self._verdict = wait, error

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Plain sequential descriptions of what `threading` and `queue` do, by kind. They trust nothing of the replicas."""
+"""Plain sequential descriptions of what `threading` and `queue` do, by kind. They share no code with the replicas."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Lock and RLock, each together with the Conditions over it: they are one object to whoever orders calls.
+"""The models of Lock and RLock. A lock and the Conditions over it are searched as one object.
 
 Operations of the lock: acquire(blocking, timeout) answers True, False, or the fence of the grant; release(), or
-release(fence) by whoever names the hold; locked(). Of a condition: wait(timeout), notify(n), notify_all().
+release(fence) to name the hold; locked(). Of a condition: wait(timeout), notify(n), notify_all().
 
-A wait has two parts: it frees the lock and stands in line; then, notified, it takes the lock again. One that answers
-False has a part between, in which it leaves the line without having been notified. Waiters are notified in the order
-they came.
+A wait has two parts: it releases the lock and joins the wait queue; once notified, it acquires the lock again. One that
+answers False has a part between them, in which it leaves the queue unnotified. Waiters are notified in order of
+arrival.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ __all__ = ["Lock", "RLock"]
 
 
 class Hold(NamedTuple):
-    """Who has the lock, how deep, and the fence of the grant where that is known."""
+    """The owner of the lock, the recursion depth, and the fence of the grant if that is known."""
 
     session: str
     thread: str
@@ -30,7 +30,7 @@ class Hold(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A wait that has freed the lock."""
+    """A wait that has released the lock."""
 
     condition: str
     number: int
@@ -44,23 +44,23 @@ class LockState(NamedTuple):
 
     hold: Hold | None
     fence: int
-    """The highest fence known to have been given."""
+    """The highest fence known to have been granted."""
     line: tuple[Waiting, ...]
-    """Who waits to be notified, of all conditions, in order."""
+    """The waits that are not notified yet, of all conditions, in order."""
     coming: frozenset[Waiting]
-    """Who was notified, or has left the line, and does not hold the lock yet."""
+    """The waits that were notified or have timed out, and do not hold the lock yet."""
     woken: frozenset[Waiting]
-    """Of the sessions that will end, who was notified and held the lock again."""
+    """The waits that were notified and got the lock again; kept only for sessions that will end."""
 
 
 class Lock(Model):
-    """`threading.Lock`: whoever releases it need not be who acquired it."""
+    """`threading.Lock`: any thread may release it."""
 
     def initial(self) -> LockState:
         return LockState(None, 0, (), frozenset(), frozenset())
 
     def owns(self, state: LockState, call: Call) -> bool:
-        """What "owned" means to a condition: of a Lock, held by anybody."""
+        """Whether a condition takes the caller for the owner. For a Lock it is enough that it is held."""
         return state.hold is not None
 
     # --- the lock
@@ -90,7 +90,7 @@ class Lock(Model):
             yield call.fence, state._replace(hold=self._hold(call, 1, call.fence), fence=call.fence)
 
     def _hold(self, call: Call, depth: int, fence: int | None) -> Hold:
-        # Who holds a Lock matters only if that one's session ends; fewer states are sooner searched.
+        # The holder of a Lock matters only if its session ends, and fewer states are searched faster.
         return Hold(call.session if call.session in self.ending else "", "", depth, fence)
 
     # --- the conditions
@@ -102,7 +102,7 @@ class Lock(Model):
         return ("park", "time_out", "reacquire") if may_time_out else ("park", "reacquire")
 
     def do_wait(self, state: LockState, call: Call) -> Answers:
-        """It raised."""
+        """A wait that raised; the others consist of parts."""
         if not self.owns(state, call):
             yield Error("RuntimeError"), state
 
@@ -143,17 +143,17 @@ class Lock(Model):
     # --- sessions
 
     def ended(self, state: LockState, session: str) -> Iterable[LockState]:
-        """Its hold is free, its waiters leave, and the notifications that did not reach them go to others.
+        """Frees the session's hold, removes its waiters, and passes on the notifications that did not reach them.
 
-        One that had reached its caller a moment before may go to another all the same, since the group need not know
-        that it had: so of those each number is allowed.
+        A notification that did reach its caller may be passed on too, since the group need not know that it arrived.
+        So any number of those is allowed.
         """
         hold = state.hold if state.hold is None or state.hold.session != session else None
         lost = [waiting for waiting in state.coming if waiting.session == session and waiting.notified]
-        heard: list[Waiting] = []
+        delivered: list[Waiting] = []
         for waiting in state.woken:
             if waiting.session == session:
-                (lost if waiting.number in self._unheard else heard).append(waiting)
+                (lost if waiting.number in self._unanswered else delivered).append(waiting)
         rest = state._replace(
             hold=hold,
             line=tuple([waiting for waiting in state.line if waiting.session != session]),
@@ -161,22 +161,22 @@ class Lock(Model):
             woken=frozenset([waiting for waiting in state.woken if waiting.session != session]),
         )
         states = [rest]
-        for condition in sorted({waiting.condition for waiting in (*lost, *heard)}):
+        for condition in sorted({waiting.condition for waiting in (*lost, *delivered)}):
             least = sum(waiting.condition == condition for waiting in lost)
-            most = least + sum(waiting.condition == condition for waiting in heard)
+            most = least + sum(waiting.condition == condition for waiting in delivered)
             states = [notify(one, condition, n) for one in states for n in range(least, most + 1)]
         return states
 
     def undone(self, state: LockState, call: Call) -> Iterator[LockState]:
         hold = state.hold
         if hold is None or (hold.session and hold.session != call.session):
-            yield state  # somebody else has released it meanwhile
+            yield state  # another caller has released it meanwhile
         else:
             yield state._replace(hold=None if hold.depth == 1 else hold._replace(depth=hold.depth - 1))
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
-        self._unheard = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
+        self._unanswered = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
 
     def estimates(self, calls: Calls) -> Estimates:
         """Fences tell the order of the grants."""
@@ -185,7 +185,7 @@ class Lock(Model):
 
 
 class RLock(Lock):
-    """`threading.RLock`: whoever has it may take it again, and nobody else may release it."""
+    """`threading.RLock`: the owner may acquire it again, and only the owner may release it."""
 
     def owns(self, state: LockState, call: Call) -> bool:
         return state.hold is not None and (state.hold.session, state.hold.thread) == (call.session, call.thread)
@@ -212,13 +212,13 @@ class RLock(Lock):
     def _hold(self, call: Call, depth: int, fence: int | None) -> Hold:
         return Hold(call.session, call.thread, depth, fence)
 
-    def kin(self, call: Call) -> Hashable | None:
-        kin = super().kin(call)
-        return None if kin is None else (kin, call.session, call.thread)
+    def equivalence_key(self, call: Call) -> Hashable | None:
+        key = super().equivalence_key(call)
+        return None if key is None else (key, call.session, call.thread)
 
 
 def notify(state: LockState, condition: str, n: int) -> LockState:
-    """The first `n` who wait at that condition go on to the lock."""
+    """Notifies the first `n` waiters of that condition."""
     chosen = [waiting for waiting in state.line if waiting.condition == condition][:n]
     if not chosen:
         return state
@@ -227,5 +227,5 @@ def notify(state: LockState, condition: str, n: int) -> LockState:
 
 
 def acquire_may_fail(call: Call) -> bool:
-    """Whether this acquire may say False: it may not wait, or not for ever."""
+    """Whether this acquire may answer False: it is non-blocking, or has a timeout."""
     return not call.argument(0, True) or call.argument(1, -1) not in {-1, None}

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a model is: a plain sequential description of one primitive, which knows nothing of how ours are built.
+"""The base class of models: sequential specifications of one primitive, independent of its implementation.
 
-A model has states, plain values that can stand in a set. Asked about a state and a call, it lists the answers that the
-call may have there, each with the state after it; none where the call cannot go on. An `acquire` that may wait has no
-answer while the lock is held: that is all there is to blocking. What failed for want of time needs a state in which it
-could not go on, at some moment between its beginning and its end: exactly what is asked of one that may not wait.
+A model's states are hashable values. Given a state and a call, it lists the answers that the call may have, each with
+the next state. An empty list means that the call blocks: an `acquire` without a timeout has no answer while the lock is
+held. A call that timed out needs a state in which it could not go on, at some moment while it lasted; the same is asked
+of a non-blocking call.
 
-Where a call has several moments (a Condition's wait frees the lock, and has it again later), it has as many *parts*,
-which take effect one after the other.
+A call that takes effect in several steps (a Condition's wait releases the lock, and acquires it again later) has as
+many *parts*, which take effect in order.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ Estimates: TypeAlias = dict[int, tuple[float, float]]
 
 
 class Model:
-    """One object. Its methods named like operations, with `do_` before, list (answer, next state)."""
+    """One object. For each operation, or part of one, a method `do_NAME` lists the pairs (answer, next state)."""
 
     def __init__(self, *_: Any) -> None:
         self.ending: frozenset[str] = frozenset()
-        """The sessions that end in the history at hand: of the others nothing needs to be remembered."""
+        """The sessions that end in this history. Nothing needs to be remembered of the others."""
         self._process_of: dict[str, str] = {}
 
     def prepare(self, calls: Calls) -> None:
-        """Looks at the whole history of this object before it is searched."""
+        """Called with the whole history of this object before the search."""
         self.ending = frozenset(call.session for call in calls if call.operation == SESSION_ENDED)
         self._process_of = {call.session: call.process for call in calls}
 
     def givers(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
-        """Whose it may be what this call gives back: its own session's, or that of one of `sessions` which its process
-        had before, and which the group has not ended yet.
+        """The sessions whose holding this call may give back: its own, and those of `sessions` that are earlier
+        sessions of its process, which the group has not ended yet.
         """
         yield call.session
         for session in sorted({*sessions} - {call.session}):
@@ -52,19 +52,18 @@ class Model:
                 yield session
 
     def initial(self) -> State:
-        """The state that the object begins in."""
         raise NotImplementedError
 
     def parts(self, call: Call) -> tuple[str, ...]:
-        """The moments of that call, in order."""
+        """The names of the call's parts, in order."""
         return (call.operation,)
 
     def answers(self, state: State, call: Call, part: str) -> Answers:
         """What that part of the call may answer in that state."""
-        does: Callable[[State, Call], Answers] | None = getattr(self, f"do_{part}", None)
-        if does is None:
+        method: Callable[[State, Call], Answers] | None = getattr(self, f"do_{part}", None)
+        if method is None:
             raise AssertionError(f"the model of a {type(self).__name__} knows no operation {call.operation!r}")
-        return does(state, call)
+        return method(state, call)
 
     def steps(self, state: State, call: Call, part: str) -> Iterator[State]:
         """The states after that part of the call, given what its caller saw."""
@@ -78,16 +77,16 @@ class Model:
                     yield following
 
     def ended(self, state: State, session: str) -> Iterable[State]:
-        """The session ends: what it held passes on."""
+        """The possible states after the session has ended and its holdings have passed on."""
         return (state,)
 
     def undone(self, state: State, call: Call) -> Iterable[State]:
-        """What a call that was given up was granted after all is taken back."""
+        """The possible states after the grant of an abandoned call is given back."""
         return (state,)
 
-    def kin(self, call: Call) -> Hashable | None:
-        """Of a call that nobody knows the outcome of: what it has in common with others that would do the very same, so
-        that only the first of them needs to be tried. None: it is like no other.
+    def equivalence_key(self, call: Call) -> Hashable | None:
+        """For a call with an unknown outcome, a key that it shares with all calls of the same effect, so that only the
+        first of them needs to be tried. None if it is like no other.
         """
         if call.operation in {SESSION_ENDED, UNDO} or len(self.parts(call)) > 1:
             return None
@@ -95,10 +94,7 @@ class Model:
         return (call.operation, call.outcome, owner, freeze(call.arguments))
 
     def estimates(self, calls: Calls) -> Estimates:
-        """For some calls, by number: before which position they probably took effect, and in which order among equals.
-
-        Only a help to find an order soon: what it says may be wrong.
-        """
+        """Guesses when some of the calls took effect. They only guide the search, and may be wrong."""
         return {}
 
 
@@ -108,7 +104,7 @@ def may_fail(call: Call, position: int = 0) -> bool:
 
 
 def ranked(calls: Iterable[Call]) -> Estimates:
-    """Estimates for calls that must have taken effect in the order in which they stand here."""
+    """Estimates for calls that must have taken effect in the given order."""
     estimates: Estimates = {}
     least = math.inf
     for rank, call in reversed(list(enumerate(calls))):

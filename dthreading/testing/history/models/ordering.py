@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A guess at the order in which items went through a queue, from when each was put and taken.
+"""Guesses the order in which items went through a FIFO queue, from when each was put and taken.
 
-Two puts that overlap say nothing of their order, and the gets that do may come much later. A search that guesses wrong
-at the puts would find out only then, and have everything between to do again. So the guess is made with both in view.
-It decides what is tried first, never what is found right.
+Two overlapping puts do not show their order, and the gets that do may come much later. A search that guesses wrong at
+the puts finds out only then, and must redo everything in between. So the guess considers both. It decides what is tried
+first, never the verdict.
 """
 
 from __future__ import annotations
@@ -19,41 +19,41 @@ from dthreading.testing.history.recorded import Call
 __all__ = ["order_of_items"]
 
 WINDOW_MAX = 64
-"""Of the items that may be next, how many are looked at: no more overlap in a history that can be searched."""
+"""How many candidates for the next item are considered. A history with more overlap cannot be searched anyway."""
 
 
-class _Journey(NamedTuple):
+class _Passage(NamedTuple):
     put: Call
     get: Call | None
 
     @property
     def got(self) -> tuple[float, float]:
-        """From when to when it was taken; late and for ever if nobody is known to have."""
+        """The interval of the get; infinitely late if no get is known."""
         if self.get is None:
             return math.inf, math.inf
         return self.get.called, self.get.end
 
 
 def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, Any]) -> tuple[list[Call], list[Call]]:
-    """The puts in the order of their items, and the gets that took them, likewise."""
+    """The puts in the guessed order of their items, and the gets that took those, in the same order."""
     takers: defaultdict[Any, deque[Call]] = defaultdict(deque)
     for call in calls:
         if call.number in got:
             takers[got[call.number]].append(call)
     puts = [call for call in calls if call.number in items and call.is_settled and call.value is None]
-    journeys = []
+    passages = []
     for call in sorted(puts, key=lambda put: put.called):
         waiting = takers[items[call.number]]
-        journeys.append(_Journey(call, waiting.popleft() if waiting else None))
-    order = _sort(journeys)
-    return [journey.put for journey in order], [journey.get for journey in order if journey.get is not None]
+        passages.append(_Passage(call, waiting.popleft() if waiting else None))
+    order = _sort(passages)
+    return [passage.put for passage in order], [passage.get for passage in order if passage.get is not None]
 
 
-def _sort(journeys: list[_Journey]) -> list[_Journey]:
-    """One after the other: the next is one that nothing left over surely precedes, neither at the put nor the get."""
-    remaining = dict(enumerate(journeys))
-    first_put = [(journey.put.end, index) for index, journey in remaining.items()]
-    first_got = [(journey.got[1], index) for index, journey in remaining.items()]
+def _sort(passages: list[_Passage]) -> list[_Passage]:
+    """Repeatedly picks an item that no remaining one certainly precedes, at either its put or its get."""
+    remaining = dict(enumerate(passages))
+    first_put = [(passage.put.end, index) for index, passage in remaining.items()]
+    first_got = [(passage.got[1], index) for index, passage in remaining.items()]
     heapq.heapify(first_put)
     heapq.heapify(first_got)
     order = []
@@ -63,10 +63,10 @@ def _sort(journeys: list[_Journey]) -> list[_Journey]:
         while first_got[0][1] not in remaining:
             heapq.heappop(first_got)
         chosen = best = None
-        for looked, (index, journey) in enumerate(remaining.items()):
-            if looked == WINDOW_MAX or journey.put.called > first_put[0][0]:
+        for looked, (index, passage) in enumerate(remaining.items()):
+            if looked == WINDOW_MAX or passage.put.called > first_put[0][0]:
                 break
-            if journey.got[0] <= first_got[0][0] and (best is None or journey.got[1] < best):
-                chosen, best = index, journey.got[1]
+            if passage.got[0] <= first_got[0][0] and (best is None or passage.got[1] < best):
+                chosen, best = index, passage.got[1]
         order.append(remaining.pop(next(iter(remaining)) if chosen is None else chosen))
     return order

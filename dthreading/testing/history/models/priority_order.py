@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a PriorityQueue orders an item by, said a second time and from the documentation alone: by what Python orders it
-by, up to the first part that has no order; and not at all where only code of the user's knows the order.
+"""The sort key of a PriorityQueue's item, written from the documentation alone and independently of the product: what
+Python compares, up to the first part that has no order. An order that only user code defines is refused.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ NOTHING: Final = object()
 
 PLAIN: Final = (int, float, str, bytes, bytearray)
 ORDERED: Final = (date, time, timedelta, Decimal, Fraction, Enum, PurePath, UUID, IPv4Address, IPv6Address)
-"""What comes with an order that replicas know as well; an enum, if it has one."""
+"""The types whose order the replicas know too; enums only if they are ordered."""
 
 
 class NoPriorityError(Exception):
     """The item cannot be ordered.
 
     Args:
-        raises: what its putter hears: the name of an exception's class.
+        raises: the name of the exception that `put` raises.
 
     """
 
@@ -42,22 +42,22 @@ class NoPriorityError(Exception):
 
 
 def priority(item: Any) -> Any:
-    """Something that Python compares as the queue does.
+    """A key that Python compares as the queue compares the item.
 
     Raises:
         NoPriorityError: there is nothing to compare it by.
 
     """
-    beginning, whole = _beginning(item)
-    if beginning is NOTHING or (beginning == () and not whole):
+    prefix, whole = _prefix(item)
+    if prefix is NOTHING or (prefix == () and not whole):
         raise NoPriorityError("TypeError")
-    return beginning
+    return prefix
 
 
-def _beginning(item: Any) -> tuple[Any, bool]:
-    """What of it can be compared, and whether that is all of it."""
+def _prefix(item: Any) -> tuple[Any, bool]:
+    """The comparable prefix of the item, and whether that is all of it."""
     if type(item).__module__ == "numpy" and not item.ndim:
-        item = item.item() if item == item else float("nan")  # noqa: PLR0124 - "not a time" is not
+        item = item.item() if item == item else float("nan")  # noqa: PLR0124 - NaT differs from itself
     if isinstance(item, float | Decimal) and "nan" in str(item).lower():
         raise NoPriorityError("ValueError")
     owner = next(cls for cls in type(item).__mro__ if "__lt__" in vars(cls))
@@ -66,25 +66,25 @@ def _beginning(item: Any) -> tuple[Any, bool]:
     elif "__attrs_attrs__" in vars(owner):
         item = tuple([getattr(item, field.name) for field in vars(owner)["__attrs_attrs__"] if field.order])
     if isinstance(item, tuple | list | deque):
-        return _beginning_of_all(item)
+        return _prefix_of_sequence(item)
     try:
         has_order = isinstance(item < item, bool) and not isinstance(item, AbstractSet | Mapping)  # noqa: PLR0124
     except TypeError:
         has_order = False
     if not has_order:
         return NOTHING, False
-    is_users = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
-    if is_users or not isinstance(item, PLAIN + ORDERED):
+    is_user_defined = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
+    if is_user_defined or not isinstance(item, PLAIN + ORDERED):
         raise NoPriorityError("TypeError")
     return item, True
 
 
-def _beginning_of_all(items: Iterable[Any]) -> tuple[Any, bool]:
+def _prefix_of_sequence(items: Iterable[Any]) -> tuple[Any, bool]:
     found = []
     for item in items:
-        beginning, whole = _beginning(item)
-        if beginning is not NOTHING:
-            found.append(beginning)
+        prefix, whole = _prefix(item)
+        if prefix is not NOTHING:
+            found.append(prefix)
         if not whole:
             return tuple(found), False
     return tuple(found), True

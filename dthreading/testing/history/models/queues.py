@@ -4,11 +4,14 @@
 put(item, block, timeout), get(block, timeout), task_done(), join(), qsize(), empty(), full(), unfinished_tasks(),
 is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.
 
-When a session ends, what it had taken comes back to the head: always what a get had taken whose caller never heard of
-it; with redelivery all that was taken and not done; without, perhaps any item whose arrival the group need not have
-heard of. That is heard with the next call that happens to go the way its answer came, which only the client knows, and
-surely with a `task_done()` of its thread. What does not come back is subtracted from the unfinished tasks, and the
-joiners hear TasksLost.
+When a session ends, items that it had taken return to the head of the queue:
+
+- always, the item of a get whose caller never received the answer;
+- with redelivery, every item that was not reported done;
+- without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the same
+  call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
+
+Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost.
 """
 
 from __future__ import annotations
@@ -28,14 +31,14 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 
 
 class TakenItem(NamedTuple):
-    """An entry that somebody has taken who will end, or give the call up, and has not reported done."""
+    """An entry that is taken and not reported done. Kept only if its session will end or its get be abandoned."""
 
     session: str
     thread: str
     number: int
     entry: Any
     arrived: bool = False
-    """The group has surely heard that it did."""
+    """The group certainly knows that the getter received it."""
 
 
 class Stock(NamedTuple):
@@ -49,7 +52,7 @@ class Stock(NamedTuple):
     discards: bool
     taken: tuple[TakenItem, ...]
     joiners: frozenset[int]
-    """Those who will hear that tasks were lost: waiting for it."""
+    """The waiting joins that will raise TasksLost; they move to `told` when tasks are lost."""
     told: frozenset[int]
 
 
@@ -58,7 +61,7 @@ class SimpleQueue(Model):
 
     counts_tasks: ClassVar[bool] = False
     runs_are_alike: ClassVar[bool] = True
-    """Whether what comes back together stands together, so that it makes no difference which of several does."""
+    """Whether returned items stay adjacent, so that only their number matters and not which ones they are."""
 
     def __init__(self, maxsize: int = 0, redeliver: bool = False, *_: Any) -> None:
         super().__init__()
@@ -73,11 +76,11 @@ class SimpleQueue(Model):
         self._items = {call.number: freeze(call.argument(0, None)) for call in calls if call.operation == "put"}
         gets = [call for call in calls if call.operation == "get"]
         self._got = {call.number: freeze(call.value) for call in gets if call.outcome is Outcome.RETURNED}
-        self._unheard = frozenset(call.number for call in gets if not call.is_settled)
+        self._unanswered = frozenset(call.number for call in gets if not call.is_settled)
         self._given_up = frozenset(call.after for call in calls if call.operation == UNDO)
         # Items that several gets were given: all but the last of these came back.
         seen = Counter(self._got.values())
-        self._seen_again = frozenset(number for number, item in self._got.items() if seen[item] > 1)
+        self._received_again = frozenset(number for number, item in self._got.items() if seen[item] > 1)
 
     # --- in and out
 
@@ -86,13 +89,13 @@ class SimpleQueue(Model):
             yield Error("ShutDown"), state
         elif not is_full(state):
             unfinished = state.unfinished + self.counts_tasks
-            yield None, self._with(state, call)._replace(unfinished=unfinished)
+            yield None, self._push(state, call)._replace(unfinished=unfinished)
         elif may_fail(call, 1):
             yield Error("Full"), state
 
     def do_get(self, state: Stock, call: Call) -> Answers:
         if state.items:
-            entry, following = self._without(state)
+            entry, following = self._pop(state)
             if call.session in self.ending or call.number in self._given_up:
                 taken = TakenItem(call.session, call.thread, call.number, entry)
                 following = following._replace(taken=(*following.taken, taken))
@@ -105,17 +108,17 @@ class SimpleQueue(Model):
         elif may_fail(call):
             yield Error("Empty"), state
 
-    def _with(self, state: Stock, call: Call) -> Stock:
+    def _push(self, state: Stock, call: Call) -> Stock:
         return state._replace(items=(*state.items, self._items[call.number]))
 
-    def _without(self, state: Stock) -> tuple[Any, Stock]:
+    def _pop(self, state: Stock) -> tuple[Any, Stock]:
         return state.items[0], state._replace(items=state.items[1:])
 
-    def _with_again(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
         return state._replace(items=(*entries, *state.items))
 
     def _item(self, entry: Any) -> Any:
-        """What a getter sees of it."""
+        """The item in an entry."""
         return entry
 
     # --- reads
@@ -135,17 +138,17 @@ class SimpleQueue(Model):
             yield self._give_back(rest, back, len(own) - len(back))
 
     def _what_comes_back(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
-        """Each way in which some of it may, those that were seen again first.
+        """Each possible set of returning items; first those with the items that another get received later.
 
-        What nobody was seen to get again is like its neighbours: of each run of such items only the number counts.
+        Items that no get received again are interchangeable: of each run of them only the number counts.
         """
         runs: list[list[list[TakenItem]]] = []
         for taken in own:
-            if self.redelivers or taken.number in self._unheard:
+            if self.redelivers or taken.number in self._unanswered:
                 runs.append([[taken]])
             elif taken.arrived:
                 runs.append([[]])
-            elif taken.number in self._seen_again:
+            elif taken.number in self._received_again:
                 runs.append([[taken], []])
             elif self.runs_are_alike and runs and len(runs[-1]) > 1 and not runs[-1][0]:
                 runs[-1].append([*runs[-1][-1], taken])
@@ -155,15 +158,15 @@ class SimpleQueue(Model):
             yield [taken for run in choice for taken in run]
 
     def _give_back(self, state: Stock, back: list[TakenItem], lost: int) -> Stock:
-        # Tasks that another session has reported done are in nobody's count: no more can be lost than are unfinished.
-        in_hands = max(0, state.unfinished - len(state.items))
+        # Another session may have reported some of them done: no more can be lost than are unfinished.
+        in_progress = max(0, state.unfinished - len(state.items))
         if self.redelivers:
-            back = back[max(0, len(back) - in_hands) :]
+            back = back[max(0, len(back) - in_progress) :]
         if state.discards:
             state = state._replace(unfinished=max(0, state.unfinished - len(back)))
         else:
-            state = self._with_again(state, [taken.entry for taken in back])
-        lost = min(lost, max(0, in_hands - len(back)))
+            state = self._push_back(state, [taken.entry for taken in back])
+        lost = min(lost, max(0, in_progress - len(back)))
         if not lost:
             return state
         return state._replace(unfinished=state.unfinished - lost, joiners=frozenset(), told=state.told | state.joiners)
@@ -189,7 +192,7 @@ class Queue(SimpleQueue):
             yield Error("ValueError"), state
             return
         for session in self.givers(call, [taken.session for taken in state.taken]):
-            # Whoever says so has what its earlier gets gave.
+            # A task_done() shows that the thread has received the items of its earlier gets.
             before = [
                 taken._replace(arrived=True) if (taken.session, taken.thread) == (session, call.thread) else taken
                 for taken in state.taken
@@ -239,12 +242,12 @@ class Queue(SimpleQueue):
 
 
 class LifoQueue(Queue):
-    """`queue.LifoQueue(maxsize, redeliver)`: its head is its top."""
+    """`queue.LifoQueue(maxsize, redeliver)`. Returning items go on top."""
 
-    def _without(self, state: Stock) -> tuple[Any, Stock]:
+    def _pop(self, state: Stock) -> tuple[Any, Stock]:
         return state.items[-1], state._replace(items=state.items[:-1])
 
-    def _with_again(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
         return state._replace(items=(*state.items, *reversed(entries)))
 
     def estimates(self, calls: Calls) -> Estimates:
@@ -252,7 +255,7 @@ class LifoQueue(Queue):
 
 
 class PriorityQueue(Queue):
-    """`queue.PriorityQueue(maxsize, redeliver)`: the smallest first, and of equal ones the first that came."""
+    """`queue.PriorityQueue(maxsize, redeliver)`: the smallest first; equal ones in order of arrival."""
 
     runs_are_alike: ClassVar[bool] = False
 
@@ -273,21 +276,21 @@ class PriorityQueue(Queue):
             return ((Error(wrong), state),)
         try:
             return tuple(super().do_put(state, call))
-        except TypeError:  # raised by whoever brings what cannot be compared, never by a getter
+        except TypeError:  # raised by the put of an incomparable item, never by a get
             return ((Error("TypeError"), state),)
 
-    def _with(self, state: Stock, call: Call) -> Stock:
+    def _push(self, state: Stock, call: Call) -> Stock:
         key = self._priorities[call.number]
-        # It stands behind its like, and comes back in front of those that came after it.
-        like = [entry for entry in (*state.items, *[taken.entry for taken in state.taken]) if entry[0] == key]
-        turn = 1 + max([entry[1] for entry in like], default=0)
+        # It goes behind equal entries; if it returns, it goes in front of later ones.
+        equal = [entry for entry in (*state.items, *[taken.entry for taken in state.taken]) if entry[0] == key]
+        turn = 1 + max([entry[1] for entry in equal], default=0)
         return _insert(state, (key, turn, self._items[call.number]))
 
-    def _with_again(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
         for entry in reversed(entries):
             try:
                 state = _insert(state, entry)
-            except TypeError:  # of what was put meanwhile: somebody has to have it, so it goes to the head
+            except TypeError:  # incomparable with what was put meanwhile; it must not be lost, so it goes to the head
                 state = state._replace(items=(entry, *state.items))
         return state
 
@@ -299,7 +302,7 @@ class PriorityQueue(Queue):
 
 
 def _insert(state: Stock, entry: tuple[Any, int, Any]) -> Stock:
-    """The state with that entry in order. Raises TypeError for one that cannot be compared with what it meets."""
+    """Inserts the entry in order. Raises TypeError if it cannot be compared with the entries that it meets."""
     items = list(state.items)
     if items and items[-1] < entry:
         items.append(entry)
@@ -309,5 +312,4 @@ def _insert(state: Stock, entry: tuple[Any, int, Any]) -> Stock:
 
 
 def is_full(state: Stock) -> bool:
-    """Whether as many items as may be are in it."""
     return 0 < state.maxsize <= len(state.items)

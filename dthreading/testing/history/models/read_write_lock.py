@@ -18,13 +18,13 @@ __all__ = ["ReadWriteLock"]
 
 
 class Level(NamedTuple):
-    """One acquire that was not released."""
+    """One acquire that is not released yet."""
 
     session: str
     thread: str
     writes: bool
     unheard: int = 0
-    """The number of the call, if its thread has not heard of the grant."""
+    """The number of the call, if its thread never received the grant."""
 
 
 class Held(NamedTuple):
@@ -33,11 +33,11 @@ class Held(NamedTuple):
     levels: tuple[Level, ...]
     """Sorted."""
     fence: int
-    """The highest known to have been given."""
+    """The highest fence known to have been granted."""
 
 
 class ReadWriteLock(Model):
-    """`dthreading.ReadWriteLock`: while a thread writes no other is inside."""
+    """`dthreading.ReadWriteLock`: while one thread holds the writer, no other holds either side."""
 
     def initial(self) -> Held:
         return Held((), 0)
@@ -74,8 +74,8 @@ class ReadWriteLock(Model):
     def undone(self, state: Held, call: Call) -> Iterator[Held]:
         yield state._replace(levels=tuple([level for level in state.levels if level.unheard != call.after]))
 
-    def kin(self, call: Call) -> None:
-        """None is like another: each level is its thread's."""
+    def equivalence_key(self, call: Call) -> None:
+        """No two calls are equivalent: each level belongs to its thread."""
 
     def estimates(self, calls: Calls) -> Estimates:
         """Fences tell the order of the grants, each at the first call that names it."""

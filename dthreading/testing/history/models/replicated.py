@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The model of an object of a user's own class is that class, run plainly.
+"""The model of an object of a user's class: that class itself, run as plain Python.
 
 Each call is atomic, and a waiting call goes on when its guard holds. `@at` methods and `then` are not modelled.
 """
@@ -17,11 +17,11 @@ from dthreading.wire.classes import marks
 __all__ = ["Replicated", "name_of"]
 
 CLASSES: Final[dict[str, type]] = {}
-"""Those that were watched here: a class may be of a module that cannot be imported by its name."""
+"""The classes by name. Watched ones are registered here, since their modules may not be importable by name."""
 
 
 def name_of(shared: type) -> str:
-    """What a history calls a replicated class."""
+    """Registers a replicated class, and returns its name in a history."""
     plain = plain_class(shared)
     if marked(plain, "at"):
         raise TypeError(f"{plain.__name__} does something by itself (@at), which no model knows the moment of")
@@ -42,59 +42,59 @@ def plain_class(shared: Any) -> type:
 
 
 class Replicated(Model):
-    """See above. Its arguments are the name of the class, and what that was called with."""
+    """Its arguments are the name of the class, and the arguments of its constructor."""
 
     def __init__(self, name: str, given: Any = (), named: Any = ()) -> None:
         super().__init__()
         if name not in CLASSES:
             CLASSES[name] = plain_class(pkgutil.resolve_name(name))
         self._cls = CLASSES[name]
-        self._begin = self._cls(*given, **dict(named))
+        self._instance = self._cls(*given, **dict(named))
         self._left = marked(self._cls, "left")
 
     def initial(self) -> bytes:
-        return _frozen(self._begin)
+        return _frozen(self._instance)
 
     def answers(self, state: bytes, call: Call, part: str) -> Answers:
-        me = self._thawed(state)
-        function = getattr(type(me), call.operation)
+        instance = self._thawed(state)
+        function = getattr(type(instance), call.operation)
         marks.present.caller = call.session
         try:
-            if not _may_go_on(me, function, call.arguments):
-                yield Error("TimeoutError"), state  # where it was given a time; else it waits
+            if not _may_go_on(instance, function, call.arguments):
+                yield Error("TimeoutError"), state  # if it had a timeout; else it blocks
                 return
-            answer = function.__get__(me)
+            answer = function.__get__(instance)
             answer = answer(*call.arguments) if callable(answer) else answer
         except Exception as error:  # noqa: BLE001 - the caller gets it, and nothing has changed
             yield Error(type(error).__name__), state
             return
         finally:
             marks.present.caller = ""
-        yield None if answer is me else answer, _frozen(me)
+        yield None if answer is instance else answer, _frozen(instance)
 
     def ended(self, state: bytes, session: str) -> tuple[bytes, ...]:
-        me = self._thawed(state)
+        instance = self._thawed(state)
         for name in self._left:
-            getattr(me, name)(session)
-        return (_frozen(me),) if self._left else (state,)
+            getattr(instance, name)(session)
+        return (_frozen(instance),) if self._left else (state,)
 
     def _thawed(self, state: bytes) -> Any:
-        me: Any = object.__new__(self._cls)
-        vars(me).update(pickle.loads(state))  # noqa: S301 - of this process
-        return me
+        instance: Any = object.__new__(self._cls)
+        vars(instance).update(pickle.loads(state))  # noqa: S301 - of this process
+        return instance
 
 
-def _may_go_on(me: Any, function: Any, arguments: tuple[Any, ...]) -> bool:
-    """Whether its guard holds, which takes arguments of the method by their names."""
+def _may_go_on(instance: Any, function: Any, arguments: tuple[Any, ...]) -> bool:
+    """Whether the method's guard holds. A guard takes arguments of the method by name."""
     guard = getattr(function, "__dict__", {}).get("when")
     if guard is None:
         return True
     names, taken = function.__code__.co_varnames, guard.__code__.co_varnames[1 : guard.__code__.co_argcount]
-    return bool(guard(me, *(arguments[names.index(name) - 1] for name in taken)))
+    return bool(guard(instance, *(arguments[names.index(name) - 1] for name in taken)))
 
 
 class _Frozen(bytes):
-    """What is on `self`, which people may want to read in a report."""
+    """An object's pickled attributes, which a report shows unpickled."""
 
     __slots__ = ()
 
@@ -102,5 +102,5 @@ class _Frozen(bytes):
         return repr(pickle.loads(self))  # noqa: S301 - of this process
 
 
-def _frozen(me: Any) -> bytes:
-    return _Frozen(pickle.dumps(vars(me)))
+def _frozen(instance: Any) -> bytes:
+    return _Frozen(pickle.dumps(vars(instance)))

@@ -23,13 +23,13 @@ class Permits(NamedTuple):
 
     free: int
     taken: tuple[tuple[str, int], ...]
-    """By session, in order of their names, what it took less what it gave; kept while some session will end."""
+    """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end."""
     is_counter: bool
-    """A session has given more than it took: nothing returns by itself any more."""
+    """A session has released more than it acquired, so permits no longer return when sessions end."""
 
 
 class Semaphore(Model):
-    """`threading.Semaphore(value)`. A session's permits return at its end, unless the semaphore counts things."""
+    """`threading.Semaphore(value)`. A session's permits return at its end, unless it is used as a counter."""
 
     def __init__(self, value: int = 1, *_: Any) -> None:
         super().__init__()
@@ -75,7 +75,7 @@ class Semaphore(Model):
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
         if state.is_counter and state.free == self.value:
-            # As it was at first, and perhaps used by nobody else: then whoever comes next makes it anew.
+            # It is in its initial state, so the group may drop it and the next caller create it anew.
             yield self.initial()
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
@@ -92,7 +92,7 @@ class BoundedSemaphore(Semaphore):
 
 
 class Event(Model):
-    """`threading.Event`. A wait ends well if the flag was up at some moment while it lasted."""
+    """`threading.Event`. A wait succeeds if the flag was set at some moment while it lasted."""
 
     def initial(self) -> bool:
         return False
@@ -117,19 +117,19 @@ class Round(NamedTuple):
     """A barrier's state."""
 
     arrived: tuple[tuple[int, str], ...]
-    """(number of the call, session) of those who wait, in the order they came."""
+    """(call number, session) of the waiters, in order of arrival."""
     going: frozenset[tuple[int, int]]
-    """(number of the call, index) of those who were let through and have not come back."""
+    """(call number, index) of the waits that were released and have not returned."""
     failed: frozenset[int]
-    """Who will hear that it broke."""
+    """The waits that will raise BrokenBarrierError."""
     broken: bool
 
 
 class Barrier(Model):
-    """`threading.Barrier(parties, has_action, timeout)`: indices 0 to parties - 1 in the order they came, once each.
+    """`threading.Barrier(parties, has_action, timeout)`. Waits get the indices 0 to parties - 1 in order of arrival.
 
-    While an action may be running the barrier is full, and whoever comes, aborts or resets waits for its end; whoever
-    raised anything but BrokenBarrierError ran it.
+    While the action may be running the barrier is full, and any wait, abort or reset waits for its end. A wait that
+    raised anything but BrokenBarrierError is the one that ran the action.
     """
 
     def __init__(self, parties: int, has_action: bool = False, timeout: float | None = None, *_: Any) -> None:
@@ -162,7 +162,7 @@ class Barrier(Model):
     def do_depart(self, state: Round, call: Call) -> Answers:
         if call.outcome is Outcome.RAISED and call.value != "BrokenBarrierError":
             if self._is_full(state) and any(number == call.number for number, _ in state.arrived):
-                yield Error(call.value), self._break_up(state, call.number)
+                yield Error(call.value), self._break(state, call.number)
             return
         for one in self._resolved(state):
             for number, index in one.going:
@@ -171,10 +171,10 @@ class Barrier(Model):
             if call.number in one.failed:
                 yield Error("BrokenBarrierError"), one._replace(failed=one.failed - {call.number})
             elif self._may_break(call) and any(number == call.number for number, _ in one.arrived):
-                yield Error("BrokenBarrierError"), self._break_up(one, call.number)
+                yield Error("BrokenBarrierError"), self._break(one, call.number)
 
     def _may_break(self, call: Call) -> bool:
-        """Whether this wait may have ended the round by its own end: its time ran out, or nobody knows."""
+        """Whether this wait may have broken the barrier itself: it has a timeout, or its outcome is unknown."""
         if call.operation != "wait":
             return False
         return call.outcome is Outcome.UNKNOWN or call.argument(0, None) is not None or self.timeout is not None
@@ -183,21 +183,21 @@ class Barrier(Model):
         return len(state.arrived) == self.parties
 
     def _resolved(self, state: Round) -> Iterator[Round]:
-        """If the barrier is full, its action ends now: well, or, where nobody can tell, in failure."""
+        """The states after a full barrier's action: it succeeds, or may fail if a waiter's success is not known."""
         if not self._is_full(state):
             yield state
             return
         yield self._let_through(state)
         if any(number not in self._certain for number, _ in state.arrived):
-            yield self._break_up(state)
+            yield self._break(state)
 
     def do_abort(self, state: Round, call: Call) -> Answers:
         for one in self._resolved(state):
-            yield None, self._break_up(one)
+            yield None, self._break(one)
 
     def do_reset(self, state: Round, call: Call) -> Answers:
         for one in self._resolved(state):
-            yield None, self._break_up(one)._replace(broken=False)
+            yield None, self._break(one)._replace(broken=False)
 
     def do_n_waiting(self, state: Round, call: Call) -> Answers:
         yield len(state.arrived), state
@@ -213,28 +213,28 @@ class Barrier(Model):
         yield self.parties, state
 
     def ended(self, state: Round, session: str) -> Iterator[Round]:
-        """Whoever waited there breaks it. (Of those who were let through nothing is left to tell.)"""
+        """A waiter of that session breaks the barrier. Waits that were already released do not matter."""
         waits = any(waiting == session for _, waiting in state.arrived)
         if not waits:
             yield state
         elif self._is_full(state):
             yield from self._resolved(state)
         else:
-            yield self._break_up(state)
+            yield self._break(state)
 
     def _let_through(self, state: Round) -> Round:
-        """All have come: each gets its index. (Who will not be heard of again needs none.)"""
+        """Releases all waiters with their indices. Those with an unknown outcome need none."""
         indices = [(number, index) for index, (number, _) in enumerate(state.arrived)]
         going = frozenset([one for one in indices if one[0] in self._awaited])
         return state._replace(arrived=(), going=state.going | going)
 
-    def _break_up(self, state: Round, but: int = 0) -> Round:
-        """Everybody who waits will hear that it broke, but for the call that knows already."""
-        told = [number for number, _ in state.arrived if number != but and number in self._awaited]
-        return state._replace(arrived=(), failed=state.failed | frozenset(told), broken=True)
+    def _break(self, state: Round, but: int = 0) -> Round:
+        """Breaks the barrier: all waiters will raise BrokenBarrierError, except the call `but`, which has raised."""
+        failing = [number for number, _ in state.arrived if number != but and number in self._awaited]
+        return state._replace(arrived=(), failed=state.failed | frozenset(failing), broken=True)
 
     def estimates(self, calls: Calls) -> Estimates:
-        """The n-th of each index were in one round, mostly; and who heard that it broke came before what broke it."""
+        """The n-th waits with each index usually share a round; a failed wait arrived before what broke the barrier."""
         rounds: defaultdict[int, list[Call]] = defaultdict(list)
         ends: list[float] = []
         counts: Counter[int] = Counter()
