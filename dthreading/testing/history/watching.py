@@ -31,6 +31,8 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "acquire": (("blocking", True), ("timeout", None)),
     "locked": (),
     "release": (("n", None),),
+    "notify": (("n", 1),),
+    "notify_all": (),
     "set": (),
     "clear": (),
     "is_set": (),
@@ -38,6 +40,7 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "reset": (),
     "put": (("item", None), ("block", True), ("timeout", None)),
     "get": (("block", True), ("timeout", None)),
+    "task_done": (),
     "join": (),
     "qsize": (),
     "empty": (),
@@ -45,6 +48,9 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "shutdown": (("immediate", False),),
 }
 """The parameters of each method, with their defaults: arguments are recorded by position."""
+
+ONE_WAY: Final = frozenset({"release", "notify", "notify_all", "task_done"})
+"""Methods that may return before the log has the call."""
 
 READS: Final = ("n_waiting", "broken", "parties", "unfinished_tasks", "is_shutdown", "maxsize")
 """Attributes that are recorded as calls when they are read."""
@@ -118,18 +124,6 @@ class Watched:
             result = predicate()
         return result
 
-    def notify(self, n: int = 1) -> None:
-        """Of a Condition."""
-        self._record_ahead(self._name, "notify", (n,), lambda: self.watched.notify(n))
-
-    def notify_all(self) -> None:
-        """Of a Condition."""
-        self._record_ahead(self._name, "notify_all", (), self.watched.notify_all)
-
-    def task_done(self) -> None:
-        """Of a Queue."""
-        self._record_ahead(self._name, "task_done", (), self.watched.task_done)
-
     def __enter__(self) -> Any:
         return self.acquire()
 
@@ -152,7 +146,7 @@ class Watched:
         while rest and rest[-1] is None:
             rest.pop()
         target = self._watcher.history.lock_of(self._name) if name in {"acquire", "release", "locked"} else self._name
-        record = self._record_ahead if name == "release" else self._record
+        record = self._record_ahead if name in ONE_WAY else self._record
         return record(target, name, (*given, *rest), lambda: method(*given, **named))
 
     def _record_ahead(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> None:
