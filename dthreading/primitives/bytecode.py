@@ -6,8 +6,8 @@ source.
 from __future__ import annotations
 
 from bisect import bisect_left
-from opcode import hasjrel, opmap, opname
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from opcode import hasjrel, opname
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -18,23 +18,41 @@ __all__ = [
     "operation_after", "operation_at", "store_after",
 ]  # fmt: skip
 
-_SKIPPED: Final = frozenset({opmap["CACHE"], opmap["COPY"], opmap["NOP"]})
-"""What may stand between a call and the store of its result: `a = b = Lock()` copies it first."""
+_SKIPPED: Final = frozenset({"COPY", "NOP"})
+"""What may come between a call and the store of its result: `a = b = Lock()` copies it first."""
 
-_CACHE: Final = opmap["CACHE"]
-_EXTENDED_ARG: Final = opmap["EXTENDED_ARG"]
-_JUMP_FORWARD: Final = opmap["JUMP_FORWARD"]
-_CALLS: Final = frozenset(code for code, name in enumerate(opname) if name.startswith(("CALL", "PRECALL")))
-_JUMPS: Final = frozenset(hasjrel)
-_BACKWARD_JUMPS: Final = frozenset(code for code, name in enumerate(opname) if "JUMP_BACKWARD" in name)
-_LAST: Final = frozenset(
-    code
-    for code, name in enumerate(opname)
-    if name.startswith(("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD"))
-)
-"""The instructions that never fall through to the next one. (Conditional jumps are named otherwise.)"""
-_NAME_STORES: Final = frozenset({opmap["STORE_NAME"], opmap["STORE_GLOBAL"]})
-"""What makes a name of a module or class. Names of functions are made anew in each call."""
+_JUMPS: Final = frozenset(opname[operation] for operation in hasjrel)
+
+_TERMINATORS: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
+"""Prefixes of the instructions that never fall through to the next one. (Conditional jumps have other names.)"""
+
+_NAME_STORES: Final = frozenset({"STORE_NAME", "STORE_GLOBAL"})
+"""The instructions that bind a name in a module or class. A function's variables are new in each call."""
+
+
+_Instruction: TypeAlias = tuple[int, str, int]
+"""Offset, operation and argument."""
+
+
+def _instructions(code: CodeType, start: int = 0) -> Iterator[_Instruction]:
+    """Decodes the code from that offset on. (`dis` is slow to import, and always decodes all of it.)"""
+    raw, argument = code.co_code, 0
+    for offset in range(start, len(raw), 2):
+        operation = opname[raw[offset]]
+        if operation == "EXTENDED_ARG":
+            argument = (argument | raw[offset + 1]) << 8
+        elif operation != "CACHE":
+            yield offset, operation, argument | raw[offset + 1]
+            argument = 0
+
+
+def _after(code: CodeType, offset: int, *, skipping: tuple[str, ...] = ()) -> _Instruction:
+    """The next instruction that matters. `skipping`: prefixes of further operations that do not."""
+    for instruction in _instructions(code, offset + 2):
+        _, operation, _ = instruction
+        if operation not in _SKIPPED and not operation.startswith(skipping):
+            return instruction
+    return len(code.co_code), "", 0
 
 
 class Store(NamedTuple):
@@ -42,60 +60,36 @@ class Store(NamedTuple):
 
     target: str
     is_global: bool
-    """Whether the body says `global` of it."""
+    """Whether the name is declared `global`."""
 
 
 def store_after(code: CodeType, call: int) -> Store | None:
     """What takes the result of the call at offset `call`, if one plain store does."""
-    instructions = code.co_code
-    if not 0 <= call < len(instructions) or instructions[call] not in _CALLS:
-        return None  # something else than a call made the object: a `defaultdict`, an iterator
-    position, extended = call + 2, 0
-    while position < len(instructions):
-        operation, argument = instructions[position], instructions[position + 1] | extended
-        position += 2
-        if operation == _EXTENDED_ARG:
-            extended = argument << 8
-            continue
-        extended = 0
-        if operation == _JUMP_FORWARD:  # the first branch of `a if c else b`
-            position += 2 * argument
-        elif operation in _NAME_STORES:
-            return Store(code.co_names[argument], operation == opmap["STORE_GLOBAL"])
-        elif operation not in _SKIPPED:
-            return None
-    return None
+    if not 0 <= call < len(code.co_code) or not operation_at(code, call).startswith(("CALL", "PRECALL")):
+        return None  # no call made the object, but a `defaultdict` or an iterator
+    offset, operation, argument = _after(code, call)
+    while operation == "JUMP_FORWARD":  # the first branch of `a if c else b`
+        offset, operation, argument = _after(code, offset + 2 * argument)
+    return Store(code.co_names[argument], operation == "STORE_GLOBAL") if operation in _NAME_STORES else None
 
 
 def attribute_store_after(code: CodeType, call: int) -> str | None:
     """The `lock` of `self.worker.lock = Lock()`: between the call and the store the attribute's owner is loaded."""
-    instructions = code.co_code
-    argument = 0
-    for position in range(call + 2, len(instructions), 2):
-        operation = instructions[position]
-        argument = (argument << 8) | instructions[position + 1]
-        if operation == opmap["STORE_ATTR"]:
-            return code.co_names[argument]
-        if operation != _EXTENDED_ARG:
-            argument = 0
-            if operation not in _SKIPPED and not opname[operation].startswith("LOAD"):
-                return None
-    return None
+    _, operation, argument = _after(code, call, skipping=("LOAD",))
+    return code.co_names[argument] if operation == "STORE_ATTR" else None
 
 
 def is_stored_under_key(code: CodeType, call: int) -> bool:
     """Whether the result goes into a table: `locks[key] = Lock()`, or `lock = locks[key] = Lock()`."""
-    for operation in code.co_code[call + 2 :: 2]:
-        if not (operation in _SKIPPED or opname[operation].startswith(("LOAD", "STORE_FAST", "EXTENDED"))):
-            return opname[operation] == "STORE_SUBSCR"
-    return False
+    _, operation, _ = _after(code, call, skipping=("LOAD", "STORE_FAST"))
+    return operation == "STORE_SUBSCR"
 
 
 def instruction_at(code: CodeType, offset: int) -> int:
     """The offset at which that instruction begins: a frame that has called a Python function may point into the call's
     caches.
     """
-    while offset > 0 and code.co_code[offset] == _CACHE:
+    while offset > 0 and operation_at(code, offset) == "CACHE":
         offset -= 2
     return offset
 
@@ -107,10 +101,8 @@ def operation_at(code: CodeType, offset: int) -> str:
 
 def operation_after(code: CodeType, call: int) -> str:
     """The name of the instruction that takes the call's result."""
-    position = call + 2
-    while position < len(code.co_code) and code.co_code[position] in _SKIPPED | {_EXTENDED_ARG}:
-        position += 2
-    return opname[code.co_code[position]] if position < len(code.co_code) else ""
+    _, operation, _ = _after(code, call)
+    return operation
 
 
 T = TypeVar("T")
@@ -139,35 +131,32 @@ def called_name(code: CodeType, call: int) -> str | None:
     start = (positions[unit][0], positions[unit][2]) if 0 <= unit < len(positions) else (None, None)
     if start[1] is None:
         return None  # compiled without columns: -X no_debug_ranges
-    # What was called is what was loaded last from the very place where the call's own text begins.
+    # The callable is the last thing loaded at the line and column where the call's source text begins.
     for earlier in range(unit - 1, -1, -1):
-        operation = opname[code.co_code[2 * earlier]]
+        operation = operation_at(code, 2 * earlier)
         if (positions[earlier][0], positions[earlier][2]) == start and operation.startswith(("LOAD", "CALL")):
-            return _loaded_name(code, earlier) if operation in {"LOAD_NAME", "LOAD_GLOBAL"} else None
+            return _loaded_name(code, 2 * earlier) if operation in {"LOAD_NAME", "LOAD_GLOBAL"} else None
     return None
 
 
-def _loaded_name(code: CodeType, unit: int) -> str:
-    instructions = code.co_code
-    operation, argument, shift = instructions[2 * unit], instructions[2 * unit + 1], 8
-    while unit > 0 and instructions[2 * unit - 2] == _EXTENDED_ARG:
-        unit -= 1
-        argument |= instructions[2 * unit + 1] << shift
-        shift += 8
+def _loaded_name(code: CodeType, offset: int) -> str:
+    while offset > 0 and operation_at(code, offset - 2) == "EXTENDED_ARG":
+        offset -= 2
+    _, operation, argument = next(_instructions(code, offset))
     # LOAD_GLOBAL's lowest bit says whether it pushes a null first; LOAD_NAME has no such bit.
-    return code.co_names[argument >> 1 if operation == opmap["LOAD_GLOBAL"] else argument]
+    return code.co_names[argument >> 1 if operation == "LOAD_GLOBAL" else argument]
 
 
 # --- loops ---------------------------------------------------------------------------------------------------------
 
 
 class _Jump(NamedTuple):
-    """An instruction that may go on elsewhere than at the next one."""
+    """An instruction after which control may not reach the next one: a jump, a return or a raise."""
 
     position: int
     target: int
     """-1: none within this code."""
-    is_last: bool
+    is_terminator: bool
     """Whether it never falls through to the next instruction."""
 
 
@@ -177,25 +166,25 @@ def inside_loop(code: CodeType, offset: int) -> bool:
     A backward jump over it does not prove that: from 3.12 on the compiler moves cold code, such as the clean-up of a
     `with` and the handlers of a `try`, to the end, from where it jumps back.
     """
-    turns = _turns(code)
-    if not any(turn.target <= offset < turn.position for turn in turns if turn.target >= 0):
+    jumps = _jumps(code)
+    if not any(jump.target <= offset < jump.position for jump in jumps if jump.target >= 0):
         return False
     handlers = _handlers(code)
-    positions = [turn.position for turn in turns]
-    begun: set[int] = set()
+    positions = [jump.position for jump in jumps]
+    visited: set[int] = set()
     waiting = [offset + 2]
     while waiting:
         begin = waiting.pop()
-        if begin in begun:
+        if begin in visited:
             continue
-        begun.add(begin)
-        # From here the instructions follow one another up to the first that is a last one.
+        visited.add(begin)
+        # From here control falls through up to the first terminator.
         end = len(code.co_code)
-        for turn in turns[bisect_left(positions, begin) :]:
-            if turn.target >= 0:
-                waiting.append(turn.target)
-            if turn.is_last:
-                end = turn.position + 2
+        for jump in jumps[bisect_left(positions, begin) :]:
+            if jump.target >= 0:
+                waiting.append(jump.target)
+            if jump.is_terminator:
+                end = jump.position + 2
                 break
         if begin <= offset < end:
             return True
@@ -204,26 +193,23 @@ def inside_loop(code: CodeType, offset: int) -> bool:
 
 
 @_of_last_code
-def _turns(code: CodeType) -> Iterator[_Jump]:
-    instructions = code.co_code
-    extended = 0
-    for position in range(0, len(instructions), 2):
-        operation, argument = instructions[position], instructions[position + 1] | extended
-        extended = argument << 8 if operation == _EXTENDED_ARG else 0
+def _jumps(code: CodeType) -> Iterator[_Jump]:
+    for offset, operation, argument in _instructions(code):
+        is_terminator = operation.startswith(_TERMINATORS)
         if operation in _JUMPS:
-            following = position + 2
-            while following < len(instructions) and instructions[following] == _CACHE:
+            following = offset + 2
+            while following < len(code.co_code) and operation_at(code, following) == "CACHE":
                 following += 2
-            target = following + (-2 if operation in _BACKWARD_JUMPS else 2) * argument
-            yield _Jump(position, target, operation in _LAST)
-        elif operation in _LAST:
-            yield _Jump(position, -1, is_last=True)
+            target = following + (-2 if "JUMP_BACKWARD" in operation else 2) * argument
+            yield _Jump(offset, target, is_terminator)
+        elif is_terminator:
+            yield _Jump(offset, -1, is_terminator)
 
 
 @_of_last_code
 def _handlers(code: CodeType) -> Iterator[tuple[int, int, int]]:
-    """From where to where an exception leads to which handler: CPython's table of four numbers an entry, six bits a
-    byte, the highest first, and a bit that says whether there are more.
+    """The exception table, as (start, end, handler). CPython stores four numbers an entry, each as a big-endian varint
+    of six bits a byte.
     """
     numbers: list[int] = []
     number = 0
