@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What children of `multiprocessing` inherit before they get their work: the settings, and which program they belong
-to.
+"""Hands the settings and the program's project down to children of `multiprocessing`.
 
 A forked child has both, and a spawned one has its parent's environment. But a child of a fork server has the
 environment that the server was started with, perhaps before `configure()` was called.
@@ -14,10 +13,9 @@ from typing import Any, Final
 
 from dthreading import projects
 
-__all__ = ["tell"]
+__all__ = ["install"]
 
 PREFIX: Final = "DTHREADING_"
-"""How all our variables begin."""
 
 
 class _Inheritance:
@@ -38,8 +36,8 @@ def _unpack(program: str, settings: dict[str, str]) -> _Inheritance:
     return _Inheritance()
 
 
-def tell() -> None:
-    """Makes this process's children inherit from now on, if `multiprocessing` is imported."""
+def install() -> None:
+    """Makes future children of this process inherit them, if `multiprocessing` is imported."""
     process = sys.modules.get("multiprocessing.process")
     if process is not None:
         process.current_process()._config.setdefault("dthreading", _Inheritance())  # noqa: SLF001 - there is no other way

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every error that only a distributed program can meet, as one tree. What the standard library raises, we raise: its
-very classes.
+"""The exceptions that only a distributed program can meet. Where the standard library raises, we raise its classes.
 
     Exception
     ├── DThreadingError                      the root of all below
@@ -26,7 +25,6 @@ An error crosses the wire as (code, message, details); codes and classes are pai
 
 from __future__ import annotations
 
-import builtins
 import queue as _queue
 import threading as _threading
 
@@ -66,9 +64,7 @@ class LockLost(DThreadingError, RuntimeError):
 
 
 class OutcomeUnknown(DThreadingError, RuntimeError):
-    """The session ended while this call was on its way: it has happened once or not at all, and nobody can say
-    which.
-    """
+    """The session ended while this call was in flight: it has happened once or not at all."""
 
 
 class GroupUnreachable(DThreadingError, ConnectionError):
@@ -76,7 +72,7 @@ class GroupUnreachable(DThreadingError, ConnectionError):
 
 
 class Deadlock(DThreadingError, RuntimeError):
-    """With `on_deadlock="raise"`: this call was the last to join threads that wait for each other. It took nothing."""
+    """With `on_deadlock="raise"`: this call completed a cycle of waiting threads. It acquired nothing."""
 
 
 class TasksLost(DThreadingError, RuntimeError):
@@ -88,9 +84,7 @@ class TasksLost(DThreadingError, RuntimeError):
 
 
 class ItemUnreadable(DThreadingError, ValueError):
-    """`get()`: the item was taken, and this process cannot make an object of its bytes. `payload` has them; the cause
-    says why.
-    """
+    """`get()`: the item was taken, and this process cannot decode it. `payload` has its bytes; the cause says why."""
 
     def __init__(self, message: str, payload: bytes = b"") -> None:
         super().__init__(message)
@@ -181,12 +175,12 @@ _NO_MESSAGE: Final = frozenset({"empty", "full", "shutdown", "broken"})
 
 
 def from_wire(code: str, message: str, details: tuple[Any, ...] = ()) -> Exception:
-    """The exception that a replica's error stands for.
+    """The exception for an error that a replica has sent.
 
     Args:
         code: one of the codes of the table above; an unknown one (a newer replica's) becomes `DThreadingError`.
-        message: the sentence for the user.
-        details: what the class keeps besides, e.g. `(count,)` of `TasksLost`.
+        message: the text for the user.
+        details: further arguments of the class, e.g. `(count,)` of `TasksLost`.
 
     """
     cls = _CLASS_OF_CODE.get(code)
@@ -200,8 +194,5 @@ def from_wire(code: str, message: str, details: tuple[Any, ...] = ()) -> Excepti
 
 
 def is_code(code: str) -> bool:
-    """Whether `code` stands in the table: replicas assert it of every error that they send."""
+    """Whether `code` is in the table: replicas assert it of every error that they send."""
     return code in _CLASS_OF_CODE
-
-
-assert builtins.issubclass(LockLost, RuntimeError), "a program that catches the stdlib's error must catch ours"

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Empty", "Full", "LifoQueue", "PriorityQueue", "Queue", "ShutDown", "SimpleQueue"]
 
-REDELIVER_VARIABLE = "DTHREADING_REDELIVER"
-
 T = TypeVar("T")
 
 
@@ -122,7 +120,7 @@ class Queue(Taking, Generic[T]):
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
         maxsize = places(maxsize)
         if redeliver is None:
-            redeliver = _redeliver_by_default()
+            redeliver = config.is_on(config.REDELIVER_VARIABLE, default=False)
         self._serializer = serializer
         self._proxy_init(name, maxsize, bool(redeliver), stays=not redeliver)
         self._init(maxsize)
@@ -367,7 +365,3 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
         except Moved as moved:
             timeout = moved.left(timeout)
         moved_to(self).put(item, block, timeout)
-
-
-def _redeliver_by_default() -> bool:
-    return config.is_on(REDELIVER_VARIABLE, default=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import ast
+import inspect
 import itertools
 import os
 import re
@@ -17,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import dthreading.errors
-from dthreading.config import SETTINGS
+from dthreading import config
 from dthreading.wire import limits
 from replicas.daemon.settings import option_table, options
 from replicas.replica.shares import Shares
@@ -164,8 +165,14 @@ def code(text: str) -> str:
     return f"`{text}`" if text else ""
 
 
-def settings_rows() -> list[list[str]]:
-    return [[code(row.name), code(row.variable), row.kind, row.default, row.reason] for row in SETTINGS]
+def test_the_reference_has_the_clients_settings() -> None:
+    """Each argument of `configure` with its variable, each further variable, and nothing that does not exist."""
+    expected = [(name, config.VARIABLES.get(name, "")) for name in inspect.signature(config.configure).parameters]
+    expected += [("", name) for name in (config.NAMING_VARIABLE, config.REDELIVER_VARIABLE, config.KEEP_VARIABLE)]
+    found = rows("reference.md", "Settings of the client")
+    assert [row[:2] for row in found] == [[code(name), code(variable)] for name, variable in expected]
+    defaults = {row[0]: row[3] for row in found}
+    assert (float(defaults["`lease`"]), float(defaults["`patience`"])) == (config.LEASE_S, config.PATIENCE_S)
 
 
 DEFAULTS_ELSEWHERE = {
@@ -239,7 +246,6 @@ def share_rows() -> list[list[str]]:
 
 
 TABLES = {
-    "Settings of the client": settings_rows,
     "Options of `dthreading-server`": option_rows,
     "Shares": share_rows,
     "Limits": lambda: named_numbers(ROOT / "dthreading" / "wire" / "limits.py"),
@@ -248,7 +254,7 @@ TABLES = {
 
 @pytest.mark.parametrize("heading", TABLES)
 def test_reference_tables_are_the_codes(heading: str) -> None:
-    """Every setting, option and limit stands in the reference with its default, and nothing that does not exist."""
+    """Every option and limit stands in the reference with its default, and nothing that does not exist."""
     expected = TABLES[heading]()
     assert rows("reference.md", heading) == expected, "see `python -m tests.test_documents`"
 

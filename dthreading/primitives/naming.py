@@ -21,7 +21,7 @@ import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
-from dthreading.config import NAMING_VARIABLE, Settings, says_nothing
+from dthreading.config import NAMING_VARIABLE, Settings, is_naming_silent
 from dthreading.kinds import KINDS, Family, kinds_of
 from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
 from dthreading.projects import Place, place_of, program
@@ -124,7 +124,7 @@ def private_site(depth: int, kind: str) -> Site | None:
         return private_site(depth + 2, kind)
     call = frame.f_lasti
     place = id(code), call
-    if not says_nothing() and place not in told and os.environ.get(NAMING_VARIABLE) != "auto":
+    if not is_naming_silent() and place not in told and os.environ.get(NAMING_VARIABLE) != "auto":
         return None
     if place not in _private:
         if not code.co_flags & _CO_OPTIMIZED:
@@ -139,7 +139,7 @@ def _look_at(frame: FrameType, kind: str) -> None:
     if len(_private) + len(_looks) > PLACES_MAX:
         _forget_places()
     looks = _looks[place] = _looks.get(place, 0) + 1
-    if kind not in _LOCKS or not says_nothing() or is_installed(code.co_filename):
+    if kind not in _LOCKS or not is_naming_silent() or is_installed(code.co_filename):
         looks = LOOKS_MAX
     else:
         with contextlib.suppress(Exception):  # failing to give advice must not keep the lock from being made

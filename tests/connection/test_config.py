@@ -17,9 +17,13 @@ from dthreading.errors import WrongGroup
 
 @pytest.fixture(autouse=True)
 def unbound(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    for setting in config.SETTINGS:
-        if setting.variable:
-            monkeypatch.delenv(setting.variable, raising=False)
+    for variable in (
+        *config.VARIABLES.values(),
+        config.NAMING_VARIABLE,
+        config.REDELIVER_VARIABLE,
+        config.KEEP_VARIABLE,
+    ):
+        monkeypatch.delenv(variable, raising=False)
     config.unbind()
     yield
     config.unbind()
