@@ -76,8 +76,8 @@ if TYPE_CHECKING:
 
     from dthreading.config import configure
     from dthreading.primitives.conditions import Condition
+    from dthreading.primitives.loader import PrivateNameWarning, delete
     from dthreading.primitives.locks import Lock, RLock
-    from dthreading.primitives.mirrored import PrivateNameWarning, delete
     from dthreading.primitives.read_write_lock import ReadWriteLock
     from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
 
@@ -150,9 +150,9 @@ _PARTS = frozenset({"config", "naming", "primitives", "projects", "proxy", "sess
 def _load(name: str) -> Any:
     if name == "configure":
         return _importlib.import_module(f"{__name__}.config").configure
-    mirrored = _importlib.import_module(f"{__name__}.primitives.mirrored")
+    loader = _importlib.import_module(f"{__name__}.primitives.loader")
     kind = _importlib.import_module(f"{__name__}.kinds").KINDS.get(name)
-    return getattr(mirrored, name) if kind is None else kind.load()
+    return getattr(loader, name) if kind is None else kind.load()
 
 
 class _Module(_types.ModuleType):

@@ -3,6 +3,6 @@
 
 import sys
 
-from dthreading.primitives import mirrored, proxy  # noqa: F401 - a process may unpickle a lock before it makes one
+from dthreading.primitives import loader, proxy  # noqa: F401 - a process may unpickle a lock before it makes one
 
 sys.modules[__name__] = proxy

@@ -6,28 +6,27 @@ put, not identical with it. A subclass may refuse or wrap items in `_put` and `_
 private queue hands out the very object until it is shared: see `primitives.local`.)
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 import threading as _threading
+from collections import deque
 from queue import Empty, Full
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from dthreading import config
 from dthreading.connection import runtime
+from dthreading.connection.notifier import logger
 from dthreading.errors import ShutDown
-from dthreading.primitives import large_items as _parcels
-from dthreading.primitives import local_simple_queue as _local_simple  # noqa: F401 - a private SimpleQueue's class
-from dthreading.primitives import mirrored as _mirrored  # noqa: F401 - makes forks know of queues
+from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of queues
+from dthreading.primitives import queue_items as _items
 from dthreading.primitives.local_monitor import Moved, moved_to
 from dthreading.primitives.local_queues import LifoOrder, MonitoredQueue, SmallestFirst
+from dthreading.primitives.local_simple_queue import LineQueue
 from dthreading.primitives.permits_and_tasks import Taking
 from dthreading.primitives.positional_name import named_by_keyword
-from dthreading.primitives.proxy import timeout_in_seconds
-from dthreading.primitives.simple_queue import SimpleQueue, read_item
+from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.sizes import places
-from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, READ
+from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading.wire.values import encode_item, priority_of
 
 if TYPE_CHECKING:
@@ -59,23 +58,23 @@ class _Absent:
         raise self._refuse()
 
 
-class _Way(NamedTuple):
-    """How the put or get that is under way in this thread may wait: `_put` and `_get` have no such arguments."""
+class _Call(NamedTuple):
+    """A `put` or `get` in progress. It carries the timeout to `_put` and `_get`, which have no argument for it."""
 
     queue: object
-    blocking: bool
     seconds: float | None
+    """0: it does not block. None: it blocks for ever."""
     reached: list[bool]
     """Non-empty once the base class's `_get` was called."""
 
 
-class _Ways(_threading.local):
-    """The calling thread's present `_Way`. A put inside another queue's `_put` has its own."""
+class _Current(_threading.local):
+    """The calling thread's innermost `_Call`. A put inside another queue's `_put` has its own."""
 
-    way: _Way | None = None
+    call: _Call | None = None
 
 
-_ways = _Ways()
+_current = _Current()
 
 _KEPT_BY_SERVERS = (
     "the items are kept by the servers, so a subclass cannot keep them itself; it may refuse or wrap items in _put and"
@@ -97,7 +96,6 @@ class Queue(Taking, Generic[T]):
 
     """
 
-    __module__ = "dthreading.queue"
     _proxy_kind: ClassVar = "Queue"
     _proxy_probe = ("qsize", ())
 
@@ -116,7 +114,7 @@ class Queue(Taking, Generic[T]):
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
     ) -> None:
-        if type(self)._qsize is not Queue._qsize:
+        if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
         maxsize = places(maxsize)
         if redeliver is None:
@@ -144,12 +142,12 @@ class Queue(Taking, Generic[T]):
             if maxsize > 0:
                 raise ValueError("'timeout' must be a non-negative number")
             timeout = 0
-        way = _Way(self, bool(block), timeout_in_seconds(timeout) if block else None, [])
-        former, _ways.way = _ways.way, way
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [])
+        outer, _current.call = _current.call, call
         try:
             self._put(item)
         finally:
-            _ways.way = former
+            _current.call = outer
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
         """Take the next item out; while there is none, wait if `block`, for `timeout` seconds at most.
@@ -165,13 +163,13 @@ class Queue(Taking, Generic[T]):
             if is_shutdown and not size:
                 raise ShutDown
             raise ValueError("'timeout' must be a non-negative number")
-        way = _Way(self, bool(block), timeout_in_seconds(timeout) if block else None, [])
-        former, _ways.way = _ways.way, way
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [])
+        outer, _current.call = _current.call, call
         try:
             item: T = self._get()
         finally:
-            _ways.way = former
-        if not way.reached:
+            _current.call = outer
+        if not call.reached:
             raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {_KEPT_BY_SERVERS}")
         return item
 
@@ -261,31 +259,23 @@ class Queue(Taking, Generic[T]):
         return int(self._ask("qsize", (), READ).value)
 
     def _put(self, item: T) -> None:
-        way = self._way()
-        waits = way.blocking and way.seconds != 0
+        seconds = self._current_call().seconds
         body, priority = encode_item(item, self._serializer), self._priority(item)
-        body = _parcels.send(self, body)
-        try:
-            arguments = (waits, body, priority, runtime.thread_token())
-            self._ask("put", arguments, PUT if waits else PUT_NOWAIT, way.seconds if waits else None)
-        except BaseException:
-            _parcels.give_up(self, body)
-            raise
+        _items.put(self, body, priority, PUT_NOWAIT if seconds == 0 else PUT, seconds or None)
 
     def _get(self) -> T:
-        way = self._way()
-        waits = way.blocking and way.seconds != 0
-        way.reached.append(True)
-        answer = _parcels.get(self, runtime.thread_token(), way.seconds, waits=waits)
+        call = self._current_call()
+        call.reached.append(True)
+        answer = _items.get(self, call.seconds)
         self._proxy_taken.note(answer.session)
-        item: T = read_item(self, answer.value, self._serializer)
+        item: T = _items.decode(self, answer.value, self._serializer)
         return item
 
     # --- inside
 
-    def _way(self) -> _Way:
-        way = _ways.way
-        return way if way is not None and way.queue is self else _Way(self, blocking=True, seconds=None, reached=[])
+    def _current_call(self) -> _Call:
+        call = _current.call
+        return call if call is not None and call.queue is self else _Call(self, seconds=None, reached=[])
 
     def _priority(self, item: T) -> Priority | None:  # noqa: ARG002 - used by PriorityQueue
         return None
@@ -303,7 +293,6 @@ class Queue(Taking, Generic[T]):
 class LifoQueue(Queue[T]):
     """Last in, first out."""
 
-    __module__ = "dthreading.queue"
     _proxy_kind: ClassVar = "LifoQueue"
 
 
@@ -332,7 +321,6 @@ class PriorityQueue(Queue[T]):
 
     """
 
-    __module__ = "dthreading.queue"
     _proxy_kind: ClassVar = "PriorityQueue"
 
     @named_by_keyword
@@ -365,3 +353,98 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
         except Moved as moved:
             timeout = moved.left(timeout)
         moved_to(self).put(item, block, timeout)
+
+
+class _Outbox(_threading.local):
+    """What this thread is about to put into one SimpleQueue, in order. (Made per thread on first use.)"""
+
+    def __init__(self) -> None:
+        self.items: deque[Any] = deque()
+        self.sending = False
+
+
+class SimpleQueue(Proxy, Generic[T]):
+    """First in, first out, without limit and without tasks.
+
+    put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put
+    that it interrupted, which sends it after its own.
+
+    Args:
+        name: as for `dthreading.Lock`.
+        serializer: as for `Queue`.
+
+    """
+
+    __slots__ = ("__dict__", "_outbox")  # not in `__dict__`, which is pickled
+    _proxy_kind: ClassVar = "SimpleQueue"
+    _proxy_probe = ("qsize", ())
+
+    @named_by_keyword
+    def __init__(self, *, name: str | None = None, serializer: Serializer | None = None) -> None:
+        self._proxy_init(name)
+        self._serializer = serializer
+        self._outbox = _Outbox()
+
+    def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
+        """Put an item in. It never waits for room; `block` and `timeout` are there because Queue has them."""
+        # The first statement makes no object that the garbage collector counts, so no finalizer comes before it.
+        self._outbox.items.append(item)
+        if not self._outbox.sending:
+            self._send_all()
+
+    def _send_all(self) -> None:
+        outbox = self._outbox
+        first = True
+        outbox.sending = True
+        failure: BaseException | None = None
+        try:
+            while outbox.items:
+                try:
+                    _items.put(self, encode_item(outbox.items.popleft(), self._serializer), None, PUT_SIMPLE)
+                except Exception as error:
+                    if first:
+                        failure = error  # of the item that this call was given
+                    else:
+                        logger.exception("an item that a finalizer or signal handler put into %r", self._proxy_target)
+                first = False
+        finally:
+            outbox.sending = False
+        if failure is not None:
+            raise failure
+
+    def get(self, block: bool = True, timeout: float | None = None) -> T:
+        """Take the next item out, as `Queue.get` does."""
+        if block and timeout is not None and timeout < 0:
+            raise ValueError("'timeout' must be a non-negative number")
+        answer = _items.get(self, timeout_in_seconds(timeout) if block else 0)
+        item: T = _items.decode(self, answer.value, self._serializer)
+        return item
+
+    def put_nowait(self, item: T) -> None:
+        """`put(item)`."""
+        self.put(item)
+
+    def get_nowait(self) -> T:
+        """`get(block=False)`."""
+        return self.get(block=False)
+
+    def qsize(self) -> int:
+        """How many items are in it at this moment."""
+        return int(self._ask("qsize", (), READ).value)
+
+    def empty(self) -> bool:
+        """Whether none is in it at this moment."""
+        return not self.qsize()
+
+    def _proxy_revived(self, state: dict[str, Any]) -> None:
+        super()._proxy_revived(state)
+        self._outbox = _Outbox()
+
+    def __repr__(self) -> str:
+        size = self._peek("qsize")
+        shown = "unknown" if size is None else f"size={size}"
+        return self._proxy_repr(shown)
+
+
+class _LocalSimpleQueue(LineQueue, SimpleQueue[Any], shared=SimpleQueue):
+    """A private SimpleQueue."""

@@ -25,12 +25,11 @@ from dthreading.connection import event_loops, runtime
 from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
 from dthreading.kinds import KINDS
-from dthreading.primitives import large_items
+from dthreading.primitives import queue_items
 from dthreading.primitives.permits_and_tasks import PARENTS
 from dthreading.primitives.process_records import record_of
 from dthreading.primitives.read_write_lock import without_last
 from dthreading.primitives.signals import CHANGE_IN_TURN
-from dthreading.primitives.simple_queue import read_item
 from dthreading.session import calls
 from dthreading.session.calls import Question
 from dthreading.wire.values import encode_item
@@ -396,20 +395,20 @@ class Queue(Shared):
     async def put(self, item: Any) -> None:
         ticket = new_ticket()
         body, priority = self._packed(item)
-        packed, parts = large_items.split(body)
+        packed, parts = queue_items.split(body)
         with self._moving(packed):
             try:
                 for part in parts:
                     await event_loops.ask(self._question("add_part", calls.CALL, *part))
             except TypeError:
-                raise large_items.too_large(body) from None
+                raise queue_items.too_large(body) from None
             put = self._question("put", calls.PUT, True, packed, priority, ticket.token)
             await _ask_either(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
 
     def put_nowait(self, item: Any) -> None:
         body, priority = self._packed(item)
         with _as_asyncio():
-            packed = large_items.send(self._proxy, body)
+            packed = queue_items.send(self._proxy, body)
         with self._moving(packed):
             event_loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, packed, priority))
 
@@ -446,7 +445,7 @@ class Queue(Shared):
                 part := (await event_loops.ask(self._question("part", calls.READ, voucher, len(parts)))).value
             ) is not None:
                 parts.append(part)
-            if large_items.has_arrived(self._proxy, voucher):
+            if queue_items.has_arrived(self._proxy, voucher):
                 return b"".join(parts)
         return None
 
@@ -455,13 +454,13 @@ class Queue(Shared):
         while True:
             with _as_asyncio():
                 answer = event_loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
-            body = large_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
+            body = queue_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
             if body is not None:
                 return self._unpacked(task_token(), ticket, answer._replace(value=body))
 
     def _unpacked(self, task: int, ticket: Ticket, answer: Answer) -> Any:
         self._takes.note(Take(task, ticket, answer.session))
-        return read_item(self._proxy, answer.value, self._proxy._serializer)
+        return queue_items.decode(self._proxy, answer.value, self._proxy._serializer)
 
     def task_done(self) -> SentCall:
         take = self._takes.give_back(task_token())

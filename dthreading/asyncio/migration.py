@@ -21,7 +21,7 @@ from dthreading.asyncio.task_holds import NOBODY, Take
 from dthreading.connection import runtime
 from dthreading.connection.event_loops import running_loop
 from dthreading.connection.thread_ids import Ticket
-from dthreading.primitives import large_items
+from dthreading.primitives import queue_items
 from dthreading.primitives.naming import Name, mint
 from dthreading.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
 from dthreading.wire.messages import Lifetime
@@ -138,7 +138,7 @@ def _fill(made: Any, proxy: Any) -> Iterator[Take]:
 def _fill_queue(made: Any, proxy: Any) -> Iterator[Take]:
     items = sorted(made._queue) if made._proxy_kind == "PriorityQueue" else made._queue
     packed = [
-        (False, large_items.send(proxy, encode_item(item, proxy._serializer)), proxy._priority(item)) for item in items
+        (False, queue_items.send(proxy, encode_item(item, proxy._serializer)), proxy._priority(item)) for item in items
     ]
     for _ in range(min(made._unfinished_tasks - len(packed), TASKS_MAX)):
         proxy._ask("put", (False, b""), PUT_NOWAIT)

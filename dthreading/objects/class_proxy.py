@@ -18,7 +18,7 @@ from dthreading.objects import registration
 from dthreading.objects.bundler import PLAIN, NotYet
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
-from dthreading.primitives import mirrored as _mirrored  # noqa: F401 - makes forks know of these objects
+from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of these objects
 from dthreading.primitives.naming import name_given
 from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import CALL, CALL_GUARDED, READ, Target

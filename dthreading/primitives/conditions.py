@@ -12,8 +12,7 @@ from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.primitives import local
 from dthreading.primitives.holds import Hold
-from dthreading.primitives.locks import Lock, RLock
-from dthreading.primitives.ownable import Ownable
+from dthreading.primitives.locks import Lock, Ownable, RLock
 from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
 from dthreading.primitives.sizes import whole

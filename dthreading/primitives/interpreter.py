@@ -1,26 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What private objects rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
+"""What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
 
 Python runs a signal handler when a function begins, when a loop turns, and after a call; not inside C code that does
 not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor between the grant and the assignment in
-`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`.
+`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`
+or `exhaust`.
 
 Private objects also use the methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and
-`_at_fork_reinit`.
+`_at_fork_reinit`. Their constructors look into `os.environ._data`: see `config.is_naming_silent`.
 """
 
 import operator
 import re
 import sys
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-__all__ = ["NOBODY", "Decisions", "Exit", "Forwarded", "Holder", "holder_of", "in_one_step", "wait_for_exits"]
+__all__ = [
+    "NOBODY",
+    "Decisions",
+    "Exit",
+    "Forwarded",
+    "Holder",
+    "exhaust",
+    "holder_of",
+    "in_one_step",
+    "wait_for_exits",
+]
 
 
 def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:
     """Calls these C functions and appends their results to `results`. No interrupt can come between the calls."""
     results.extend(map(operator.call, steps))
+
+
+exhaust: Final = deque[Any](maxlen=0).extend
+"""Runs an iterator to its end. If that calls only C functions, no interrupt can come between its steps."""
 
 
 class Decisions(dict[str, Any]):

@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 from dthreading.connection import runtime
 from dthreading.connection.keep_protocol import IDLE_S, KeepProtocol
 from dthreading.primitives.holds import Hold, Holds
+from dthreading.primitives.interpreter import Decisions
 from dthreading.primitives.process_records import USES, KeepableRecord
-from dthreading.primitives.with_statement import Entered
+from dthreading.primitives.proxy import Proxy
+from dthreading.primitives.with_statement import WithBlock
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -74,8 +76,8 @@ class Kept(KeepProtocol):
         self._pin: Pin | None = pin
         """Keeps the attachment alive even if its proxy is collected."""
         self._line = [_OPENING]
-        self._verdict: dict[str, tuple[list[Turn], int, Iterator[Any]]] = {}
-        """The outcome of closing. A dictionary, since `setdefault` lets exactly one thread decide it."""
+        self._verdict = Decisions()
+        """The outcome of closing, which exactly one thread decides."""
 
     @classmethod
     def consider(cls, record: KeepableRecord, pin: Pin) -> None:
@@ -213,7 +215,7 @@ class Kept(KeepProtocol):
 
     def close(self) -> None:
         self.is_closed = True
-        turns, held, unrecorded = self._verdict.setdefault("holder", self._verdict_on(list(self._line)))
+        turns, held, unrecorded = self._verdict.decide("holder", self._verdict_on(list(self._line)))
         self._give_back(held)
         self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
         for turn in turns:
@@ -280,7 +282,7 @@ class KeptSemaphore(Kept):
         return self._places > HOLDERS_MAX < len(self._line)
 
 
-class Keepable(Entered):
+class Keepable(WithBlock, Proxy):
     """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
 
     __slots__ = ()
@@ -294,6 +296,9 @@ class Keepable(Entered):
     def _undo_turn(self, local: Kept, turn: Turn) -> None:
         """Releases a turn that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
+
+    def _for_log(self) -> object:
+        return self._proxy_target
 
     def _join(self, local: Kept) -> bool:
         """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy

@@ -28,8 +28,7 @@ from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
 from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
 from dthreading.primitives.local import Local, forget, has_complaint, local_objects, share, share_timeout_s, sharing
-from dthreading.primitives.locks import Lock, RLock
-from dthreading.primitives.ownable import Ownable
+from dthreading.primitives.locks import Lock, Ownable, RLock
 from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
 
 if TYPE_CHECKING:

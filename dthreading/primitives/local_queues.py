@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final
 
 from dthreading.connection import runtime
 from dthreading.errors import ShutDown
-from dthreading.primitives import large_items
+from dthreading.primitives import queue_items
 from dthreading.primitives.local_monitor import Monitor, Monitored, Moved, moved_to
 from dthreading.primitives.sizes import places
 from dthreading.session.calls import CHANGE, PUT_NOWAIT
@@ -186,8 +186,8 @@ class MonitoredQueue(Monitored):
     def _qsize(self) -> int:
         return self._state()[0]
 
-    def _peek(self, operation: str, *arguments: Any) -> Any:
-        return self._qsize() if operation == "qsize" else super()._peek(operation, *arguments)
+    def _peek(self, operation: str) -> Any:
+        return self._qsize() if operation == "qsize" else super()._peek(operation)
 
     @property
     def maxsize(self) -> int:
@@ -227,7 +227,7 @@ class MonitoredQueue(Monitored):
             shared.get(self)
             self._proxy_taken.disown()
         ordered = zip(items, local.priorities(), strict=True)
-        each = [(False, large_items.send(self, item), priority, token) for item, priority in ordered]
+        each = [(False, queue_items.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
         for _ in range(-taken):  # `task_done` was called for items still in the queue
             self._ask("task_done", (token,), CHANGE)

@@ -18,19 +18,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
-from dthreading.primitives import large_items
+from dthreading.primitives import queue_items
 from dthreading.primitives.interpreter import in_one_step
 from dthreading.primitives.local import moving_twin, sharing
 from dthreading.primitives.local_monitor import Monitored, Moved, moved_to
 from dthreading.primitives.proxy import timeout_in_seconds
-from dthreading.primitives.simple_queue import SimpleQueue
 from dthreading.session.calls import PUT_SIMPLE
 from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["LocalSimpleQueue"]
+__all__ = ["LineQueue"]
 
 _NOTHING: Final = object()
 
@@ -112,10 +111,11 @@ class Line:
             self.waiting.remove(waiter)
 
 
-class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
-    """A private SimpleQueue."""
+class LineQueue(Monitored):
+    """The methods that a private SimpleQueue has in place of calls to the group."""
 
     _local: Line
+    _serializer: Any
 
     def _local_begin(self) -> None:
         self._local_open(Line())
@@ -153,8 +153,8 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
         size = len(line.items)
         return size if line.closed is None else int(_elsewhere(self, line).qsize())
 
-    def _peek(self, operation: str, *arguments: Any) -> Any:
-        return self.qsize() if operation == "qsize" else super()._peek(operation, *arguments)
+    def _peek(self, operation: str) -> Any:
+        return self.qsize() if operation == "qsize" else super()._peek(operation)
 
     # --- the move
 
@@ -181,7 +181,7 @@ class LocalSimpleQueue(SimpleQueue[Any], Monitored, shared=SimpleQueue):
             pour(line.items, line.leaving)
             items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
             sent += len(items)
-            each = [(False, large_items.send(self, item), None, token) for item in items]
+            each = [(False, queue_items.send(self, item), None, token) for item in items]
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
     def _local_inherited(self, why: object) -> None:

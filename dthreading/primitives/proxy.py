@@ -185,10 +185,10 @@ class Proxy:
         """Has the group make the object, if there is none yet."""
         self._ask(*self._proxy_probe, policy, seconds)
 
-    def _peek(self, operation: str, *arguments: Any) -> Any:
+    def _peek(self, operation: str) -> Any:
         """What a read answers; None when it cannot be had, for `repr`, which must not fail."""
         try:
-            return self._ask(operation, arguments, READ).value
+            return self._ask(operation, (), READ).value
         except Exception:  # noqa: BLE001 - whatever is wrong will be said to whoever uses the object
             return None
 

@@ -10,13 +10,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection.notifier import logger
-from dthreading.primitives.proxy import Proxy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-__all__ = ["STRIKES_MAX", "Entered", "WithBlock"]
+__all__ = ["STRIKES_MAX", "WithBlock"]
 
 
 STRIKES_MAX: Final = 1000
@@ -80,12 +79,3 @@ class WithBlock:
         except BaseException:
             self._struck(before)
             raise
-
-
-class Entered(WithBlock, Proxy):
-    """A proxy that is one."""
-
-    __slots__ = ()
-
-    def _for_log(self) -> object:
-        return self._proxy_target

@@ -4,13 +4,23 @@
 import _thread
 import contextlib
 import operator
+import os
 import signal
 import sys
 import time
 
 import pytest
 
-from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, holder_of, in_one_step, wait_for_exits
+from dthreading.primitives.interpreter import (
+    NOBODY,
+    Decisions,
+    Exit,
+    Forwarded,
+    exhaust,
+    holder_of,
+    in_one_step,
+    wait_for_exits,
+)
 
 
 def test_an_rlock_tells_other_threads_who_has_it(background):
@@ -76,6 +86,18 @@ def test_no_interrupt_comes_between_steps_of_c(interrupt):
     with pytest.raises(KeyboardInterrupt):
         in_one_step((interrupt, int), results)
     assert results == [None, 0]
+
+
+def test_no_interrupt_comes_before_an_iterator_is_exhausted(interrupt):
+    left = [1]
+    with pytest.raises(KeyboardInterrupt):
+        exhaust(map(operator.call, (interrupt, left.clear)))
+    assert not left
+
+
+def test_the_environment_is_a_dictionary_of_bytes(monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    assert b"DTHREADING_NAMING" in os.environ._data
 
 
 def test_no_interrupt_comes_between_a_grant_and_the_variable_of_a_loop(interrupt):

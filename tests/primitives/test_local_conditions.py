@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 import dthreading
-from dthreading.primitives import forking, local, local_lock_group
+from dthreading.primitives import forking, local, local_conditions
 from tests.tracing import struck_at
 
 MOVING = {
     str(Path(local.__file__).with_name(f"{name}.py"))
-    for name in ("local", "local_locks", "local_monitor", "local_lock_group", "local_conditions")
+    for name in ("local", "local_locks", "local_monitor", "local_conditions")
 }
 WAIT_S = 60
 OVER = {
@@ -90,7 +90,7 @@ def test_a_notification_is_not_spent_on_whose_time_has_run_out(condition, backgr
     with condition:
         late = condition._local[0]
         late.until = 0.0
-        local_lock_group.wake_all([late])
+        local_conditions.wake_all([late])
         until(lambda: len(condition._local) == 1)
         condition.notify()
     assert sorted(waiting.end()) == [(0, False), (1, True)]

@@ -17,7 +17,7 @@ import pytest
 import dthreading
 from dthreading.connection import runtime
 from dthreading.errors import LockLost, WrongGroup
-from dthreading.primitives import holds, lifetimes, locks, ownable, process_records, proxy, with_statement
+from dthreading.primitives import holds, lifetimes, locks, process_records, proxy, with_statement
 from dthreading.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from tests.tracing import interrupted_at, struck_at
 
@@ -286,7 +286,6 @@ def test_an_interrupt_anywhere_in_enter_leaves_nothing_held(kind):
     names = (
         "dthreading.primitives.locks",
         "dthreading.primitives.with_statement",
-        "dthreading.primitives.ownable",
         "dthreading.primitives.holds",
     )
     files = {sys.modules[name].__file__ for name in names}
@@ -434,7 +433,7 @@ def test_an_interrupt_of_a_release_arrives_even_if_the_group_does_not_answer(loc
 
     now = iter(range(1000))
     with monkeypatch.context() as patch:
-        patch.setattr(ownable, "monotonic", lambda: next(now))
+        patch.setattr(locks, "monotonic", lambda: next(now))
         patch.setattr(proxy.Proxy, "_ask", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()

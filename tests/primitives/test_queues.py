@@ -18,7 +18,6 @@ import pytest
 import dthreading
 from dthreading import queue
 from dthreading.errors import ItemUnreadable, LockLost, OutcomeUnknown, TasksLost
-from dthreading.primitives import simple_queue
 from dthreading.session.calls import GET, GET_NOWAIT, PUT, Target
 from dthreading.wire.values import decode_item, encode_item
 
@@ -490,7 +489,7 @@ def test_the_same_name_with_other_arguments_is_an_error_that_names_both():
 def test_a_put_inside_a_put_comes_after_it(monkeypatch):
     """A finalizer or a signal handler that puts while a put is under way keeps the order, and takes no lock of ours."""
     q = queue.SimpleQueue()
-    encode = simple_queue.encode_item
+    encode = queue.encode_item
     nested = [2, 3]
 
     def interrupted(item, serializer):
@@ -498,7 +497,7 @@ def test_a_put_inside_a_put_comes_after_it(monkeypatch):
             q.put(nested.pop(0))
         return encode(item, serializer)
 
-    monkeypatch.setattr(simple_queue, "encode_item", interrupted)
+    monkeypatch.setattr(queue, "encode_item", interrupted)
     q.put(1)
     assert [q.get() for _ in range(3)] == [1, 2, 3]
 
@@ -520,15 +519,15 @@ def test_an_outer_put_that_cannot_be_sent_leaves_the_nested_ones_nothing_to_wait
 def test_a_nested_put_that_cannot_be_sent_is_logged_and_the_outer_one_goes_on(monkeypatch, caplog):
     """Its caller has returned, and the outer caller has no part in it."""
     q = queue.SimpleQueue()
-    send = queue.SimpleQueue._send
+    encode = queue.encode_item
     nested = [threading.Lock()]
 
-    def interrupted(self, item):
+    def interrupted(item, serializer):
         if nested:
-            self.put(nested.pop())
-        send(self, item)
+            q.put(nested.pop())
+        return encode(item, serializer)
 
-    monkeypatch.setattr(queue.SimpleQueue, "_send", interrupted)
+    monkeypatch.setattr(queue, "encode_item", interrupted)
     q.put(1)
     assert q.get() == 1
     assert "finalizer or signal handler" in caplog.text

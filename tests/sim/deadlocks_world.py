@@ -22,7 +22,7 @@ import dthreading.asyncio
 import dthreading.connection.task_waits  # which a process loads late, and a bug may be planted in
 from dthreading import config
 from dthreading.connection import deadlock_reports, long_waits, runtime, thread_ids
-from dthreading.primitives import ownable, with_statement
+from dthreading.primitives import locks, with_statement
 from dthreading.wire.nonces import marked
 from replicas.replica.core import Replica
 from tests.sim import coroutines_world, processes, programs_world, strands
@@ -97,7 +97,7 @@ class DeadlocksWorld(CoroutinesWorld):
         with (
             mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
             mock.patch.object(with_statement, "logger"),
-            mock.patch.object(ownable, "logger"),
+            mock.patch.object(locks, "logger"),
             mock.patch.multiple(long_waits, logger=SimpleNamespace(hears=lambda _: False), _wait=wait, endless={}),
             mock.patch.object(thread_ids, "_OURS", (thread_ids._OURS, processes.__file__, strands.__file__)),
         ):

@@ -19,7 +19,7 @@ from unittest import mock
 import dthreading
 from dthreading.connection import keep_protocol
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.primitives import holds, kept_locks, locks, ownable, process_records, signals
+from dthreading.primitives import holds, kept_locks, locks, process_records, signals
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.mutants.planting import PLANTED
 from tests.sim import programs_world
@@ -39,7 +39,7 @@ __all__ = ["KeepingWorld", "plan_of"]
 TROUBLE_US: Final = 12_000_000
 USES: Final = 3
 """In the place of the product's number: a world has more ends of keeping for its time."""
-STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, ownable, signals))
+STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, signals))
 PARTS: Final = ("c1", "c2")
 
 

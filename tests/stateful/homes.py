@@ -19,7 +19,6 @@ from unittest import mock
 from dthreading.primitives import (
     local,
     local_conditions,
-    local_lock_group,
     local_locks,
     local_monitor,
     local_signals,
@@ -77,7 +76,7 @@ class BatonRLock(BatonLock):
         return f"<owner={self._owner} count={self._count}>"
 
 
-class BatonWaiter(local_lock_group.Waiter):
+class BatonWaiter(local_conditions.Waiter):
     """Who waits for a private condition, among workers."""
 
     latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
@@ -164,9 +163,8 @@ def homes(baton: Baton) -> Iterator[None]:
         (local_monitor, {"sharing": sharing, "monotonic": _clock}),
         (local_monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
         (local_simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
-        (local_lock_group, {"sharing": sharing, "monotonic": _clock}),
-        (local_lock_group, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
-        (local_conditions, {"sharing": sharing, "Waiter": BatonWaiter}),
+        (local_conditions, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
+        (local_conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": BatonWaiter}),
         (local_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
         (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),

@@ -282,7 +282,7 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
         keeping(f"""
         import itertools
         from dthreading.connection import keep_protocol
-        from dthreading.primitives import holds, kept_locks, locks, ownable, process_records, signals
+        from dthreading.primitives import holds, kept_locks, locks, process_records, signals
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
@@ -294,7 +294,7 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
         for step in itertools.count(1):
             hold_kept(lock)
             lock.release()
-            modules = (keep_protocol, holds, kept_locks, locks, ownable, signals)
+            modules = (keep_protocol, holds, kept_locks, locks, signals)
             place = interrupted_at(step, use, [module.__file__ for module in modules])
             assert lock._value == 1 if "{make}" == "Semaphore" else not lock.locked(), place
             if not place:

@@ -69,18 +69,18 @@ def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
 def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> None:
     """Neither by a put that finds no room, nor by a get that is interrupted behind the last part."""
     program = """
-    from dthreading.primitives import large_items
+    from dthreading.primitives import queue_items
     line = queue.Queue(1, name="images")
     line.put(image)
     try:
         line.put_nowait(image)
     except queue.Full:
         say("full")
-    has_arrived, large_items.has_arrived = large_items.has_arrived, lambda *_: signal.raise_signal(signal.SIGINT)
+    has_arrived, queue_items.has_arrived = queue_items.has_arrived, lambda *_: signal.raise_signal(signal.SIGINT)
     try:
         line.get()
     except KeyboardInterrupt:
-        large_items.has_arrived = has_arrived
+        queue_items.has_arrived = has_arrived
     say(line.get_nowait() == image)
     line.task_done()
     say(line.unfinished_tasks)
@@ -90,7 +90,7 @@ def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> Non
     assert not group.row("images")["holders"]
 
 
-def test_tasks_pass_large_items_and_may_be_cancelled_half_way(start: Programs) -> None:
+def test_tasks_pass_queue_items_and_may_be_cancelled_half_way(start: Programs) -> None:
     program = """
     import dthreading.asyncio as asyncio
     async def main():

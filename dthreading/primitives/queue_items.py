@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Items that are too large for one call: their parts go ahead, one by one, and a voucher is put in their place.
+"""How an item is put into a shared queue and taken out. One that is too large for one call is sent ahead in parts, and
+a voucher is put in its place.
 
 The getter of a voucher fetches the parts, and then confirms that the item has arrived. If it is interrupted or its
 session ends before that, the voucher goes back to the head of its queue, like any other item.
@@ -11,20 +12,60 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
-from dthreading.errors import DThreadingError, LimitExceeded, LockLost, OutcomeUnknown
-from dthreading.session.calls import CALL, GET, GET_NOWAIT, READ, Answer
+from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown
+from dthreading.session.calls import CALL, GET, GET_NOWAIT, PUT, READ, Answer
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
+from dthreading.wire.values import decode_item
 from dthreading.wire.vouchers import RANDOM_BYTES, is_voucher, voucher_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dthreading.primitives.proxy import Proxy
+    from dthreading.session.calls import CallPolicy
+    from dthreading.wire.values import Priority, Serializer
 
-__all__ = ["get", "give_up", "has_arrived", "receive", "send", "split", "too_large"]
+__all__ = ["decode", "get", "has_arrived", "put", "receive", "send", "split", "too_large"]
+
+
+def put(queue: Proxy, body: bytes, priority: Priority | None, policy: CallPolicy, seconds: float | None = None) -> None:
+    """Puts an encoded item, whatever its size. It waits for room if the policy is PUT."""
+    item = body if len(body) <= ITEM_BYTES_MAX else send(queue, body)
+    try:
+        queue._ask("put", (policy is PUT, item, priority, runtime.thread_token()), policy, seconds)
+    except BaseException:
+        _give_up(queue, item)
+        raise
+
+
+def get(queue: Proxy, seconds: float | None) -> Answer:
+    """The bytes of the next item, whatever its size. `seconds`: 0 not to wait, None to wait for ever."""
+    until = monotonic() + seconds if seconds else None
+    while True:
+        waits = seconds != 0
+        answer = queue._ask("get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds or None)
+        if not is_voucher(answer.value):
+            return answer
+        if (body := receive(queue, answer.value)) is not None:
+            return Answer(body, answer.session)
+        if until is not None:
+            seconds = max(0.0, until - monotonic())
+
+
+def decode(queue: Proxy, body: bytes, serializer: Serializer | None) -> Any:
+    """Decodes an item that was taken from `queue`. If that fails, the error carries its bytes."""
+    try:
+        return decode_item(body, serializer)
+    except Exception as error:
+        what = f"an item of {len(body)} bytes was taken from {queue._proxy_target} and cannot be read here"
+        raise ItemUnreadable(f"{what} (its bytes are this error's `payload`): {error!r}", body) from error
+
+
+# --- large items
 
 
 def split(body: bytes) -> tuple[bytes, Iterator[tuple[bytes, int, bytes]]]:
@@ -52,30 +93,16 @@ def send(queue: Proxy, body: bytes) -> bytes:
     except TypeError:
         raise too_large(body) from None
     except BaseException:
-        give_up(queue, item)
+        _give_up(queue, item)
         raise
     return item
 
 
-def give_up(queue: Proxy, item: bytes) -> None:
+def _give_up(queue: Proxy, item: bytes) -> None:
     """Cleans up after a failed put or get: drops parts that were not put, or returns the voucher to its queue."""
     if is_voucher(item):
         with suppress(DThreadingError):  # then the end of the session does it
             queue._ask("give_up", (item,), CALL)
-
-
-def get(queue: Proxy, thread: int, seconds: float | None, *, waits: bool) -> Answer:
-    """The bytes of the next item, whatever its size."""
-    until = None if seconds is None else monotonic() + seconds
-    while True:
-        answer = queue._ask("get", (waits, thread), GET if waits else GET_NOWAIT, seconds if waits else None)
-        if not is_voucher(answer.value):
-            return answer
-        if (body := receive(queue, answer.value)) is not None:
-            return Answer(body, answer.session)
-        if until is not None:
-            seconds = until - monotonic()
-            waits = waits and seconds > 0
 
 
 def receive(queue: Proxy, voucher: bytes) -> bytes | None:
@@ -89,7 +116,7 @@ def receive(queue: Proxy, voucher: bytes) -> bytes | None:
     except LockLost:
         return None
     except BaseException:
-        give_up(queue, voucher)
+        _give_up(queue, voucher)
         raise
 
 

@@ -15,4 +15,4 @@ from dthreading.primitives.lifetimes import delete
 
 __all__ = ["PrivateNameWarning", "delete"]
 
-forking.install()
+forking.install()  # last: its hooks must run first before a fork, and last after one
