@@ -149,8 +149,8 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
         def _value(self) -> int:
             return self._local._value
 
-    def _shown_value(self) -> str:
-        return str(self._local._value)
+    def _peek(self, operation: str) -> Any:
+        return self._local._value if operation == "value" else super()._peek(operation)
 
 
 class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSemaphore):
@@ -158,8 +158,9 @@ class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSema
 
     _local_kind: ClassVar[Any] = _threading.BoundedSemaphore
 
-    def _shown_value(self) -> str:
-        return f"{self._local._value}/{self._local._initial_value}"
+    @property
+    def _initial_value(self) -> int:
+        return int(self._local._initial_value)
 
 
 class MonitoredBarrier(_threading.Barrier):

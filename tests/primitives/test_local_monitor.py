@@ -53,6 +53,13 @@ def moved(thing):
     return copied
 
 
+def test_a_bounded_semaphore_knows_its_initial_value_while_it_is_local():
+    """Programs read it, though `threading` calls it private."""
+    semaphore = dthreading.BoundedSemaphore(2)
+    assert semaphore._initial_value == 2
+    assert is_local(semaphore)
+
+
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
 def test_what_was_in_it_is_in_the_group_when_it_is_shared(make, late_group):
     """It reads the same before and after, and the same through its copy."""
