@@ -9,12 +9,12 @@ A map of the package, in the order in which a call goes through it:
     queue        Queue LifoQueue PriorityQueue SimpleQueue (`import dthreading.queue as queue`)
     kinds        the table of all these
     connection   how a call travels: the process's one client, its thread, its connection to a replica
-    session      the session with the group, without I/O: calls, leases, what becomes of either
-    wire         the words both sides know
+    session      the session with the group, without I/O: numbered calls, resending, the lease
+    wire         the messages and limits that clients and replicas share
     config       every setting: `configure(servers=...)`
     errors       the error tree
-    commands     what people type: `dthreading status`
-    testing      an in-process group for tests; histories, and whether they can be explained
+    commands     the command line: `dthreading status`
+    testing      an in-process group for tests; a checker of histories
 
 All other public names are the standard library's own: Thread, Timer, local, current_thread, excepthook, and whatever
 the running version has. Importing this opens no socket and starts no thread; the first use of a primitive does.
@@ -47,7 +47,7 @@ from threading import (
     stack_size,
 )
 
-from dthreading.connection import os_calls as _system  # noqa: F401 - keeps clocks and files as they are now
+from dthreading.connection import os_calls as _os_calls  # noqa: F401 - saves system calls before they are patched
 from dthreading.errors import (
     AmbiguousName,
     Deadlock,
@@ -66,7 +66,7 @@ from dthreading.errors import (
     TasksLost,
     WrongGroup,
 )
-from dthreading.wire import start_directory as _beginning  # noqa: F401 - and knows where we are
+from dthreading.wire import start_directory as _start_directory  # noqa: F401 - saves the working directory
 
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:
@@ -136,14 +136,14 @@ __all__ = [
     "stack_size",
 ]
 
-_LATE = frozenset(__all__) - {*globals(), "excepthook"}
+_LAZY = frozenset(__all__) - {*globals(), "excepthook"}
 """Our names that are imported lazily. All primitives are loaded when the first is asked for, before any lock exists, so
 no signal handler or finalizer can use a lock in the middle of that import.
 """
 
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
 
-_PARTS = frozenset({"config", "naming", "primitives", "projects", "proxy", "session"})
+_SUBMODULES = frozenset({"config", "naming", "primitives", "projects", "proxy", "session"})
 """Submodules that are imported on first access as attributes."""
 
 
@@ -159,10 +159,10 @@ class _Module(_types.ModuleType):
     """The module itself: what is not ours is looked up in `threading` at each use, and its hook is set there."""
 
     def __getattr__(self, name: str) -> Any:
-        if name in _LATE:
+        if name in _LAZY:
             value = globals()[name] = _load(name)
             return value
-        if name in _PARTS:
+        if name in _SUBMODULES:
             return _importlib.import_module(f"{self.__name__}.{name}")
         if name.startswith("__") and name != "__excepthook__":
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
@@ -179,14 +179,14 @@ class _Module(_types.ModuleType):
             super().__setattr__(name, value)
 
     def __delattr__(self, name: str) -> None:
-        # `mock.patch` deletes what it has set and does not find here, and puts the former one back if it is gone then.
+        # `mock.patch` undoes a patch by deleting the attribute, and restores the old value only if it is then missing.
         if name == "excepthook":
             del _threading.excepthook
         else:
             super().__delattr__(name)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Modules travel by name where they can: cloudpickle knows that of real modules only.
+        # cloudpickle pickles only plain modules by name, not instances of a subclass.
         return _importlib.import_module, (self.__name__,)
 
     def __dir__(self) -> list[str]:

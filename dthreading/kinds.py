@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The kinds of objects as a client knows them, one row each. Whatever treats kinds differently asks this table.
+"""The client's table of the kinds of objects. All code that treats kinds differently reads it.
 
 The replicas' side is the class of the same name in `replicas/objects`. CONTRIBUTING.md says how to add a kind.
 """
@@ -12,16 +12,16 @@ __all__ = ["KINDS", "Family", "Kind", "kinds_of"]
 
 
 class Family(Enum):
-    """What a caller is given, and so what ends with its session."""
+    """What a caller is granted, and so what ends with its session."""
 
     LOCK = auto()
-    """A hold with a fence. Nothing outlasts the sessions that hold it or wait for it, so a free one need not travel."""
+    """A hold with a fence. No state outlasts its holders and waiters, so a free lock need not exist in the group."""
     CONDITION = auto()
     """A notification, under the hold of its lock."""
     SEMAPHORE = auto()
-    """A permit. It comes back, unless the semaphore counts things."""
+    """A permit. It is returned, unless the semaphore is a counter."""
     QUEUE = auto()
-    """An item. It comes back if it has not arrived, or if the queue redelivers and its task is not done."""
+    """An item. It is returned if it has not arrived, or if the queue redelivers and its task is not done."""
     OTHER = auto()
     """Nothing that has to be given back."""
 
@@ -35,10 +35,10 @@ class Kind(NamedTuple):
     module: str
     """The module of the public class. Private objects have the class that names this one as `shared=`."""
     model: str
-    """The module in `testing.history.models` that says what it does."""
+    """The module in `testing.history.models` that has its model."""
 
     def load(self) -> Any:
-        """The class that users make."""
+        """Imports its public class."""
         return getattr(import_module(f"dthreading.{self.module}"), self.name)
 
 
@@ -63,5 +63,5 @@ KINDS: Final = {
 
 
 def kinds_of(*families: Family) -> frozenset[str]:
-    """The names of all in these families."""
+    """The names of all kinds in these families."""
     return frozenset(name for name, kind in KINDS.items() if kind.family in families)

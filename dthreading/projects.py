@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who shares what where nothing is configured: the only place of the rule.
+"""The default namespaces: which programs share an object when nothing is configured.
 
 **An unnamed object belongs to the file that makes it, a named one to that file's project.** The processes that import
 the file share the first, the programs of the project the second.
@@ -70,7 +70,7 @@ class Place:
         return self._file
 
     def namespace(self, *, named: bool) -> str:
-        """Where the objects live that this module makes."""
+        """The namespace of the named, or the unnamed, objects that this module makes."""
         if not self._project:
             self._project = program()  # at first use, when it is known which program runs
         run = test_runs.current()
@@ -110,7 +110,7 @@ def _fitting(namespace: str) -> str:
 
 
 def shown(namespace: str) -> str:
-    """For people: the project, with the file in it where the objects are that file's."""
+    """A namespace for display: a file is shown as its project and its path in there."""
     if not os.path.isfile(namespace):
         return namespace
     project = project_of(namespace)
@@ -124,7 +124,7 @@ _inherited: Final[list[str]] = []
 
 
 def inherit(parents: str) -> None:
-    """From now on this process belongs to that program."""
+    """Makes this process belong to its parent's program."""
     _inherited[:] = [parents]
 
 
@@ -143,7 +143,7 @@ def program() -> str:
 
 
 def of_typed() -> str:
-    """The namespace of names that are typed at a shell: as if they were typed into an interpreter there."""
+    """The namespace of names given on a command line: the same as in an interpreter started in that folder."""
     inherit(_started_in())
     return Place(None).namespace(named=True)
 
@@ -154,14 +154,14 @@ def _started_in() -> str:
 
 
 def _running(main: str) -> Iterator[str]:
-    """The files that run: what was started; where that is a launcher, what it was given; then in order of imports."""
+    """The program's files: the main script, the script that a launcher was given, then the modules in import order."""
     yield main
     if getattr(sys, "argv", None) and os.path.isfile(os.path.join(STARTED_IN, sys.argv[0])):
         yield sys.argv[0]
-    modules: list[tuple[str, Any]] = list(sys.modules.items())  # whatever was put there
+    modules: list[tuple[str, Any]] = list(sys.modules.items())  # not all are modules
     for name, module in modules:
         # Not by getattr: modules that are loaded lazily would be loaded.
         file = object.__getattribute__(module, "__dict__").get("__file__") if isinstance(module, ModuleType) else None
-        # "sitecustomize" and the configuration that gunicorn makes a module "__config__" of are about the machine.
+        # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
         if isinstance(file, str) and not name.startswith("__") and not name.endswith("customize"):
             yield file

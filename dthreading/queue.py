@@ -25,7 +25,7 @@ from dthreading.primitives.local_simple_queue import LineQueue
 from dthreading.primitives.permits_and_tasks import Taking
 from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import places
+from dthreading.primitives.sizes import as_maxsize
 from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading.wire.values import encode_item, priority_of
 
@@ -90,8 +90,8 @@ class Queue(Taking, Generic[T]):
     Args:
         maxsize: at most so many items; 0 for no limit. May be assigned later.
         name: as for `dthreading.Lock`.
-        redeliver: an item whose getter's process ends before it called task_done() goes back to the head. By default
-            what DTHREADING_REDELIVER says, which is no.
+        redeliver: an item whose getter's process ends before it called task_done() goes back to the head. The default
+            is DTHREADING_REDELIVER, or else False.
         serializer: turns items into bytes and back (`dumps`, `loads`), in place of msgpack and pickle.
 
     """
@@ -116,7 +116,7 @@ class Queue(Taking, Generic[T]):
     ) -> None:
         if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
-        maxsize = places(maxsize)
+        maxsize = as_maxsize(maxsize)
         if redeliver is None:
             redeliver = config.is_on(config.REDELIVER_VARIABLE, default=False)
         self._serializer = serializer
@@ -126,13 +126,13 @@ class Queue(Taking, Generic[T]):
     # --- in and out
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:
-        """Put an item in; while the queue is full, wait if `block`, for `timeout` seconds at most.
+        """Put an item in. If the queue is full and `block` is true, wait for room, for `timeout` seconds at most.
 
         Raises:
             Full: there was no room, or not in time.
             ShutDown: the queue was shut down.
             TypeError: the item cannot be sent. Nothing was put.
-            OutcomeUnknown: the session ended on the way; the item was put once or not at all.
+            OutcomeUnknown: the session ended during the call; the item was put once or not at all.
 
         """
         if block and timeout is not None and timeout < 0:
@@ -150,12 +150,12 @@ class Queue(Taking, Generic[T]):
             _current.call = outer
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
-        """Take the next item out; while there is none, wait if `block`, for `timeout` seconds at most.
+        """Take the next item out. If there is none and `block` is true, wait, for `timeout` seconds at most.
 
         Raises:
             Empty: there was none, or not in time.
             ShutDown: the queue was shut down and is empty.
-            ItemUnreadable: the item was taken and cannot be made an object of here; the error has its bytes.
+            ItemUnreadable: the item was taken and cannot be decoded here; the error has its bytes.
 
         """
         if block and timeout is not None and timeout < 0:
@@ -184,12 +184,11 @@ class Queue(Taking, Generic[T]):
     # --- tasks
 
     def task_done(self) -> None:
-        """Say that one item that was taken out is dealt with. If this process took it, it does not wait for an answer.
+        """Mark one fetched item as processed. If this process fetched it, the call does not wait for an answer.
 
         Raises:
-            ValueError: more often than items were put.
-            LockLost: the session in which the item was taken is over. What becomes of the item, or of its task, was
-                settled then.
+            ValueError: it was called more often than items were put.
+            LockLost: the session that fetched the item has ended, and the item was redelivered or counted as lost.
 
         """
         with self._proxy_giving(1) as parts:
@@ -202,36 +201,36 @@ class Queue(Taking, Generic[T]):
             parts.popleft()
 
     def join(self) -> None:
-        """Wait until all items that were put are dealt with.
+        """Wait until `task_done` was called for every item that was put.
 
         Raises:
-            TasksLost: some never will be: a process that had taken them has ended.
+            TasksLost: a process ended with items that it had fetched and not marked as done.
 
         """
         self._ask("join", (runtime.thread_token(),), JOIN)
 
     @property
     def unfinished_tasks(self) -> int:
-        """How many items were put and are not dealt with."""
+        """How many items were put and not marked as done."""
         return int(self._state()[2])
 
     # --- size
 
     @property
     def maxsize(self) -> int:
-        """At most so many items; 0 or less for no limit. Assigning it lets putters in when there is room."""
+        """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
         return int(self._state()[1])
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:
-        self._ask("set_maxsize", (places(value),), CHANGE)
+        self._ask("set_maxsize", (as_maxsize(value),), CHANGE)
 
     def qsize(self) -> int:
-        """How many items are in it at this moment; the next may be another."""
+        """The number of items at this moment."""
         return self._qsize()
 
     def empty(self) -> bool:
-        """Whether none is in it at this moment."""
+        """Whether it has no items at this moment."""
         return not self._qsize()
 
     def full(self) -> bool:
@@ -242,7 +241,7 @@ class Queue(Taking, Generic[T]):
     # --- the end
 
     def shutdown(self, immediate: bool = False) -> None:
-        """No more puts, from any process, and gets until it is empty; `immediate` also drops what is in it."""
+        """Refuse further puts from all processes, and gets once it is empty. `immediate` also drops the items."""
         self._ask("shutdown", (bool(immediate),), CHANGE)
 
     @property
@@ -307,17 +306,17 @@ class _LocalLifoQueue(MonitoredQueue, LifoQueue[Any], shared=LifoQueue):
 
 
 class PriorityQueue(Queue[T]):
-    """The smallest first; ties are first come, first served.
+    """The smallest first; ties keep their arrival order.
 
     An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
-    compare, and run no code of yours: what has a `__lt__` that you wrote is a TypeError at `put`, and needs `key=`.
+    compare, and run no code of yours: an item with its own `__lt__` raises TypeError at `put`, and needs `key=`.
 
     Args:
         maxsize: as for `Queue`.
         name: as for `Queue`.
         redeliver: as for `Queue`.
         serializer: as for `Queue`.
-        key: gives what an item is ordered by.
+        key: returns the value by which an item is ordered.
 
     """
 
@@ -386,7 +385,7 @@ class SimpleQueue(Proxy, Generic[T]):
         self._outbox = _Outbox()
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
-        """Put an item in. It never waits for room; `block` and `timeout` are there because Queue has them."""
+        """Put an item in. It never blocks; `block` and `timeout` exist for compatibility with Queue."""
         # The first statement makes no object that the garbage collector counts, so no finalizer comes before it.
         self._outbox.items.append(item)
         if not self._outbox.sending:
@@ -429,11 +428,11 @@ class SimpleQueue(Proxy, Generic[T]):
         return self.get(block=False)
 
     def qsize(self) -> int:
-        """How many items are in it at this moment."""
+        """The number of items at this moment."""
         return int(self._ask("qsize", (), READ).value)
 
     def empty(self) -> bool:
-        """Whether none is in it at this moment."""
+        """Whether it has no items at this moment."""
         return not self.qsize()
 
     def _proxy_revived(self, state: dict[str, Any]) -> None:

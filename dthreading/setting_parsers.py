@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the text of each setting means, or the one sentence that says what is wrong with it."""
+"""Parses and checks the value of each client setting. `name` is the argument or variable, for error messages."""
 
 from __future__ import annotations
 
@@ -65,13 +65,13 @@ def _has_dnspython() -> bool:
 
 
 def _is_name(text: str) -> bool:
-    """Whether it may be a DNS name, which stands without a port."""
+    """Whether it may be a DNS name without a port."""
     return ":" not in text and len(text.split()) == 1
 
 
 def _is_address(text: str) -> bool:
     host, _, port = text.rpartition(":")
-    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host  # IPv6 stands in brackets
+    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host  # IPv6 is in brackets
     if not bare or (bare is host and set(host) & set(":; /[]")):
         return False
     return port.isascii() and port.isdecimal() and 0 < int(port) < 65536

@@ -16,14 +16,14 @@ RUNNERS: Final = ("unittest.main", "pytest.main", "doctest.testmod", "TextTestRu
 _SIMPLE: Final = (ast.Expr, ast.Assign, ast.Raise, ast.Return)
 
 
-def runs_tests(text: bytes, *, is_called_so: bool) -> bool:
+def runs_tests(text: bytes, *, is_named_like_tests: bool) -> bool:
     """Whether it always calls a test runner; or is named like a file of tests, and contains tests or a runner."""
     try:
         with warnings.catch_warnings(action="ignore"):  # the interpreter has shown them already
             module = ast.parse(text)
     except (SyntaxError, ValueError, RecursionError):
         return False
-    if is_called_so:
+    if is_named_like_tests:
         return any(map(_is_test, ast.walk(module))) or any(name.endswith(RUNNERS) for name in _calls_in(module))
     always = [inner for outer in module.body for inner in (outer.body if _is_main(outer) else [outer])]
     called = _called(always)
@@ -34,7 +34,7 @@ def runs_tests(text: bytes, *, is_called_so: bool) -> bool:
 
 
 def _called(statements: list[ast.stmt]) -> set[str]:
-    """What these call without a condition."""
+    """The functions that these statements call unconditionally."""
     return {name for one in statements if isinstance(one, _SIMPLE) for name in _calls_in(one)}
 
 

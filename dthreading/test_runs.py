@@ -29,17 +29,17 @@ __all__ = ["current", "notice"]
 XDIST_RUN: Final = "PYTEST_XDIST_TESTRUNUID"
 """Set in the workers of pytest-xdist, which the process of the run has started."""
 
-SIGNS: Final = ("PYTEST_VERSION", "PYTEST_CURRENT_TEST", XDIST_RUN)
+PYTEST_VARIABLES: Final = ("PYTEST_VERSION", "PYTEST_CURRENT_TEST", XDIST_RUN)
 
-TOLD: Final = "DTHREADING_TEST_RUN"
+RUN_VARIABLE: Final = "DTHREADING_TEST_RUN"
 
 COMMANDS: Final = {
     ("-m", "unittest"), ("-m", "unittest.__main__"), ("-m", "doctest"), ("-m", "nose2"),
     ("manage.py", "test"), ("django-admin", "test"), ("django", "test"),
 }  # fmt: skip
-"""Two words that follow each other in the command line of a run."""
+"""Pairs of adjacent arguments that mark the command line of a test run."""
 
-HOME: Final = ("HOME", "XDG_STATE_HOME")
+HOME_VARIABLES: Final = ("HOME", "XDG_STATE_HOME")
 """The variables that locate the embedded group. Programs with another home have their own group, and are not in the
 run.
 """
@@ -52,13 +52,13 @@ _known: Final[list[str]] = []
 
 
 def current() -> str:
-    """The name of the process whose tests these are; "" where none are run."""
+    """The name of the test runner's process; "" outside a test run."""
     if _known:
         return _known[0]
     runner = _runner()
     if runner is None and _is_in_unittest() and (own := find(os.getpid())) is not None:
         runner = _unforked(own)
-        os.environ[TOLD] = str(runner)
+        os.environ[RUN_VARIABLE] = str(runner)
     found = "" if runner is None else str(runner)
     if found or "_pytest.config" not in sys.modules:  # else pytest has set nothing yet: it is still collecting
         _known.append(found)
@@ -77,31 +77,31 @@ def _runner() -> Process | None:
     """The nearest ancestor that is a test runner. Files of tests start each other as helpers, so of those the outermost
     counts.
     """
-    now = {sign: value for sign in SIGNS if (value := os.environ.get(sign))}
+    now = {name: value for name in PYTEST_VARIABLES if (value := os.environ.get(name))}
     process, by_hand = find(os.getpid()), None
     while process is not None:
-        words, before = _started(process.words), process.environment if now else {}
-        if any(before.get(sign) != value for sign, value in now.items()):
+        arguments, before = _script_arguments(process.words), process.environment if now else {}
+        if any(before.get(name) != value for name, value in now.items()):
             process = process if now.get(XDIST_RUN) == before.get(XDIST_RUN) else find(process.parent)
             break
-        if not COMMANDS.isdisjoint(pairwise(map(os.path.basename, words))):
+        if not COMMANDS.isdisjoint(pairwise(map(os.path.basename, arguments))):
             process = _unforked(process)
             break
-        if (os.environ.get(TOLD) == str(process) or _runs_tests(process, words)) and _has_our_home(process):
+        if (os.environ.get(RUN_VARIABLE) == str(process) or _runs_tests(process, arguments)) and _has_our_home(process):
             by_hand = process
         process = find(process.parent)
     return process if process is not None and _has_our_home(process) else by_hand
 
 
-def _started(words: list[str]) -> list[str]:
+def _script_arguments(arguments: list[str]) -> list[str]:
     """Python's command line from the file, `-m` or `-c` on. Empty for other programs."""
-    if not words or not os.path.basename(words[0]).startswith("python"):
+    if not arguments or not os.path.basename(arguments[0]).startswith("python"):
         return []
-    rest = iter(words[1:])
-    for word in rest:
-        if not word.startswith("-"):
-            return [word, *rest]
-        option = "" if word.startswith("--") else word[1:].lstrip("bBdEiIOPqRsSuvx")
+    rest = iter(arguments[1:])
+    for argument in rest:
+        if not argument.startswith("-"):
+            return [argument, *rest]
+        option = "" if argument.startswith("--") else argument[1:].lstrip("bBdEiIOPqRsSuvx")
         if option.startswith(("c", "m")):
             return [f"-{option[0]}", option[1:] or next(rest, ""), *rest]
         if option in {"W", "X"}:
@@ -109,25 +109,25 @@ def _started(words: list[str]) -> list[str]:
     return []
 
 
-def _runs_tests(process: Process, words: list[str]) -> bool:
-    """Whether what it was started with is a file of tests."""
-    if not words:
+def _runs_tests(process: Process, arguments: list[str]) -> bool:
+    """Whether the process was started with a file of tests."""
+    if not arguments:
         return False
-    name, text = "", os.fsencode(words[1]) if words[0] == "-c" else b""
+    name, text = "", os.fsencode(arguments[1]) if arguments[0] == "-c" else b""
     if not text:
-        name = f"{words[1].replace('.', '/')}.py" if words[0] == "-m" else words[0]
+        name = f"{arguments[1].replace('.', '/')}.py" if arguments[0] == "-m" else arguments[0]
         folders = (f"/proc/{process.pid}/cwd", process.environment.get("PWD", "/"))  # tests change their folder
         text = next(filter(None, (_text_of(os.path.join(folder, name)) for folder in folders)), b"")
     if b"test" not in text.lower():
         return False
     stem = os.path.basename(name).removesuffix(".py")
-    is_called_so = stem.startswith("test") or stem.endswith(("_test", "tests"))
-    if not is_called_so and not any(runner in text for runner in (b"unittest", b"pytest", b"doctest")):
+    is_named_like_tests = stem.startswith("test") or stem.endswith(("_test", "tests"))
+    if not is_named_like_tests and not any(runner in text for runner in (b"unittest", b"pytest", b"doctest")):
         return False
     with loading():
         from dthreading.test_files import runs_tests  # noqa: PLC0415 - brings `ast`, which takes long
 
-    return runs_tests(text, is_called_so=is_called_so)
+    return runs_tests(text, is_named_like_tests=is_named_like_tests)
 
 
 def _text_of(path: str) -> bytes:
@@ -153,7 +153,7 @@ def _is_in_unittest() -> bool:
 
 
 def _unforked(process: Process) -> Process:
-    """That process, or the one that has forked it: a child has the command line of its parent."""
+    """The process, or the ancestor that it was forked from: a forked child has its parent's command line."""
     while (parent := find(process.parent)) is not None and parent.stack == process.stack != 0:
         process = parent
     return process
@@ -161,4 +161,4 @@ def _unforked(process: Process) -> Process:
 
 def _has_our_home(runner: Process) -> bool:
     its = runner.environment
-    return all(its.get(name) == os.environ.get(name) for name in HOME)
+    return all(its.get(name) == os.environ.get(name) for name in HOME_VARIABLES)

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """`asyncio` for programs that run as many processes: `import dthreading.asyncio as asyncio`.
 
-Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier and the queues are those that threads
-have under the same names in the same group. All other names are asyncio's own.
+Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier and the queues are the same objects that
+threads reach under the same names. All other names are asyncio's own.
 
-    classes   what users make: asyncio's own objects while they are private
-    shared    what those do once they are the group's; `task_holds` is what each task has of them
-    moving    how a private one comes to the group
+    classes         the public classes; a private object is asyncio's own
+    async_proxies   the methods of shared objects
+    task_holds      what each task has acquired
+    migration       how a private object moves to the group
 """
 
 import asyncio as _asyncio
@@ -18,7 +19,7 @@ _OURS = frozenset({
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "ReadWriteLock",
     "Semaphore",
 })  # fmt: skip
-"""Imported when the first of them is asked for. All else is looked up in asyncio at each use: tools patch it there."""
+"""Imported on first use. Other names are looked up in asyncio each time, since tools patch them there."""
 
 
 def __getattr__(name: str) -> object:

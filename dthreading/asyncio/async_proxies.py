@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What asyncio's locks and queues do when they are the group's.
+"""The methods of asyncio's locks and queues once they are shared. They override those in `classes`.
 
-Each has the proxy that a thread would have, which knows its name and lifetime and is what is pickled; only the calls go
-another way (`connection.event_loops`). The methods here are put in front of those of `classes`.
+Each object wraps the proxy that a thread would use, which has its name and lifetime and is what gets pickled. Only the
+calls differ: they go through `connection.event_loops`.
 
-Whoever calls `acquire` or `get` is who has the take, though another task may run the coroutine, as under `wait_for`. So
-these two are plain functions that return one.
+A grant belongs to the task that calls `acquire` or `get`, even if another task runs the coroutine, as under `wait_for`.
+So these two are plain functions that return a coroutine.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -20,7 +20,7 @@ import types
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from dthreading import queue
-from dthreading.asyncio.task_holds import Take, Takes, new_ticket, task_token
+from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, task_token
 from dthreading.connection import event_loops, runtime
 from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
@@ -51,13 +51,13 @@ _ERRORS: Final[dict[type[Exception], type[Exception]]] = {
     queue.ShutDown: getattr(asyncio, "QueueShutDown", queue.ShutDown),
     threading.BrokenBarrierError: asyncio.BrokenBarrierError,
 }
-"""What asyncio raises where `threading` and `queue` raise these."""
+"""asyncio's counterparts of the exceptions of `threading` and `queue`."""
 
 _NOT_PICKLED: Final = frozenset({
     *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
-    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_made", "_proxy_takes",
+    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_arguments", "_proxy_grants",
 })  # fmt: skip
-"""What an object has of this process. All else is a Condition's lock, or what a subclass has added."""
+"""The attributes that belong to this process. The others are a Condition's lock, and what a subclass has added."""
 
 
 @contextlib.contextmanager
@@ -69,13 +69,13 @@ def _as_asyncio() -> Iterator[None]:
 
 
 class Shared:
-    """What all have in common."""
+    """The base of all shared objects."""
 
     _proxy: Any
-    _proxy_takes: tuple[Target, Takes] | None = None
-    _proxy_plain: ClassVar[type[Any]]
-    """The class that users know."""
-    _proxy_moved: ClassVar[type[Exception]]
+    _proxy_grants: tuple[Target, Grants] | None = None
+    _proxy_public: ClassVar[type[Any]]
+    """The class that the user instantiated."""
+    _proxy_moved_error: ClassVar[type[Exception]]
 
     @property
     def name(self) -> str:
@@ -90,10 +90,10 @@ class Shared:
         return target
 
     @property
-    def _takes(self) -> Takes:
-        target, known = self._target, self._proxy_takes
-        if known is None or known[0] is not target:  # between two tests a proxy is turned to a new object
-            known = self._proxy_takes = target, record_of(Takes, target)
+    def _grants(self) -> Grants:
+        target, known = self._target, self._proxy_grants
+        if known is None or known[0] is not target:  # the pytest plugin gives a proxy a new object between tests
+            known = self._proxy_grants = target, record_of(Grants, target)
         return known[1]
 
     def _question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
@@ -106,8 +106,8 @@ class Shared:
         return event_loops.say(self._question(operation, calls.CHANGE, *arguments), self)
 
     def _get_loop(self) -> NoReturn:
-        """Somebody is about to wait in asyncio's own code, where he was when the object moved."""
-        raise self._proxy_moved
+        """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""
+        raise self._proxy_moved_error
 
     def __repr__(self) -> str:
         cls = type(self)
@@ -117,26 +117,28 @@ class Shared:
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         own = {name: value for name, value in vars(self).items() if name not in _NOT_PICKLED}
-        return _revive, (self._proxy_plain, self._proxy), own or None
+        return _revive, (self._proxy_public, self._proxy), own or None
 
 
-async def _ask_either(question: Question, older: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
-    """`question`; or `older` of a group below machine version 3, which has no such operation."""
+async def _ask_with_fallback(
+    question: Question, fallback: Question, unheard: Callable[[Answer], object] | None = None
+) -> Answer:
+    """Asks `question`; or `fallback`, if the group is below machine version 3 and lacks that operation."""
     with _as_asyncio():
         try:
             return await event_loops.ask(question, unheard)
         except TypeError as error:
             if question.operation not in str(error):
                 raise
-        return await event_loops.ask(older, unheard)
+        return await event_loops.ask(fallback, unheard)
 
 
-class Entered(Shared):
-    """`async with`."""
+class AsyncWithBlock(Shared):
+    """The exit of `async with`. An error of the release never hides an error of the body."""
 
     if TYPE_CHECKING:
 
-        def release(self) -> SentCall | None: ...  # that of a subclass may return nothing
+        def release(self) -> SentCall | None: ...  # a subclass's may return None
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -149,27 +151,27 @@ class Entered(Shared):
                 logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
 
 
-class Lock(Entered):
-    """Its proxy is an RLock where it is a Condition's own, as for threads. To that each hold is another thread's."""
+class Lock(AsyncWithBlock):
+    """A Condition's own lock is an RLock in the group, as for threads. It never recurses: each hold has its token."""
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
         return self._acquire(task_token(), new_ticket())
 
     async def _acquire(self, task: int, ticket: Ticket) -> bool:
         value, session = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
-        self._takes.note(Take(task, ticket, session, value if type(value) is int else value[0]))
+        self._grants.note(Grant(task, ticket, session, value if type(value) is int else value[0]))
         return True
 
     def release(self) -> SentCall:
-        takes = self._takes
-        hold = takes.latest(task_token())
+        grants = self._grants
+        hold = grants.latest(task_token())
         if hold is None:
             raise RuntimeError("Lock is not acquired.")
-        takes.forget(hold)
+        grants.forget(hold)
         self._proxy._check_valid(hold)
         return self._release(hold)
 
-    def _release(self, hold: Take) -> SentCall:
+    def _release(self, hold: Grant) -> SentCall:
         target = self._target
         arguments = (hold.fence,) if target.kind == "Lock" else (hold.fence, hold.token)
         return event_loops.say(Question(target, "release", arguments, calls.RELEASE, (), hold.session), self)
@@ -179,14 +181,14 @@ class Lock(Entered):
 
     @property
     def fence(self) -> int | None:
-        hold = self._takes.latest(task_token())
+        hold = self._grants.latest(task_token())
         if hold is None:
             return None
         self._proxy._check_valid(hold)
         return hold.fence
 
 
-class Side(Entered):
+class Side(AsyncWithBlock):
     """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it."""
 
     def __init__(self, lock: ReadWriteLock, *, writes: bool) -> None:
@@ -196,7 +198,7 @@ class Side(Entered):
         await self.acquire()
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
-        """Wait until it is ours. A task that holds only the reader is refused the writer, by RuntimeError."""
+        """Acquire this side. Raises RuntimeError if it is the writer and the task holds only the reader."""
         return self._acquire(task_token())
 
     async def _acquire(self, task: int) -> bool:
@@ -208,7 +210,7 @@ class Side(Entered):
             raise
 
     def release(self) -> SentCall:
-        """Go one level up, and give it back at the last. Returns at once, and can be awaited."""
+        """Release one level of recursion. Returns at once, and can be awaited."""
         task = task_token()
         level, rest = without_last(self._proxy._levels_of(task), self._writes)
         self._proxy._proxy_holds.note(task, rest)
@@ -222,7 +224,7 @@ class Side(Entered):
 
     @property
     def fence(self) -> int | None:
-        """The fencing token of this task's hold, as a thread has it."""
+        """The fencing token of this task's hold, as for threads."""
         fence: int | None = self._proxy._fence_of(task_token(), self._writes)
         return fence
 
@@ -231,7 +233,7 @@ class Side(Entered):
 
 
 class ReadWriteLock(Shared):
-    """To its proxy each task is a thread."""
+    """Its proxy treats each task as a thread."""
 
     @property
     def reader(self) -> Side:
@@ -242,7 +244,7 @@ class ReadWriteLock(Shared):
         return Side(self, writes=True)
 
 
-class Condition(Entered):
+class Condition(AsyncWithBlock):
     """`wait` is one call, as for threads."""
 
     _lock: Lock
@@ -256,46 +258,42 @@ class Condition(Entered):
     def locked(self) -> bool:
         return self._lock.locked()
 
-    @property
-    def fence(self) -> int | None:
-        return self._lock.fence
-
     async def wait(self) -> bool:
-        hold, takes, lock = self._held("cannot wait on un-acquired lock"), self._lock._takes, self._lock._target
+        hold, grants, lock = self._held("cannot wait on un-acquired lock"), self._lock._grants, self._lock._target
         arguments = (lock, hold.token, hold.fence)
         question = Question(self._target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
-        async_call = event_loops.AsyncCall(question, functools.partial(self._pass_on, hold))
-        takes.forget(hold)
+        async_call = event_loops.AsyncCall(question, functools.partial(self._abandoned, hold))
+        grants.forget(hold)
         try:
-            takes.note(hold._replace(fence=(await async_call.answer()).value[1]))
+            grants.note(hold._replace(fence=(await async_call.answer()).value[1]))
         except asyncio.CancelledError:
-            with contextlib.suppress(Exception):  # the hold is lost, as its release will say
+            with contextlib.suppress(Exception):  # the hold is lost, which its release will report
                 if (answer := await async_call.verdict()) is not None:
-                    hold = self._not_for_us(hold, answer)
-            takes.note(hold)
+                    hold = self._after_cancel(hold, answer)
+            grants.note(hold)
             raise
         except Exception:
-            takes.note(hold)  # it never began to wait; or the hold is lost, which is not to be forgotten
+            grants.note(hold)  # the wait never began; or the hold is lost, which must stay on record
             raise
         except GeneratorExit:
-            # It is thrown away. The release that follows is to end no hold of another task's.
-            takes.note(Take(task_token(), hold.ticket, session=0))
+            # The coroutine is being destroyed. The release that follows must not end another task's hold.
+            grants.note(Grant(task_token(), hold.ticket, session=0))
             raise
         finally:
             async_call.leave()
         return True
 
-    def _not_for_us(self, hold: Take, answer: Answer) -> Take:
-        """The hold that a wait has ended with whose caller has given up. A notification goes to the next waiter."""
+    def _after_cancel(self, hold: Grant, answer: Answer) -> Grant:
+        """The hold that a cancelled wait has reacquired. If it was notified, the next waiter is notified instead."""
         notified, fence = answer.value
         hold = hold._replace(fence=fence)
         if notified:
             self._notify_under(hold, 1)
         return hold
 
-    def _pass_on(self, hold: Take, answer: Answer) -> None:
-        """The waiter has gone for good, with its loop."""
-        self._lock._release(self._not_for_us(hold, answer))
+    def _abandoned(self, hold: Grant, answer: Answer) -> None:
+        """Releases the lock for a waiter whose event loop has closed."""
+        self._lock._release(self._after_cancel(hold, answer))
 
     def notify(self, n: int = 1) -> SentCall:
         return self._notify_under(self._held("cannot notify on un-acquired lock"), max(0, n))
@@ -303,47 +301,47 @@ class Condition(Entered):
     def notify_all(self) -> SentCall:
         return self._notify_under(self._held("cannot notify on un-acquired lock"), -1)
 
-    def _notify_under(self, hold: Take, n: int) -> SentCall:
+    def _notify_under(self, hold: Grant, n: int) -> SentCall:
         lock = self._lock._target
         arguments = (lock, hold.token, n, hold.fence)
         return event_loops.say(Question(self._target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self)
 
-    def _held(self, complaint: str) -> Take:
-        hold = self._lock._takes.latest(task_token())
+    def _held(self, message: str) -> Grant:
+        hold = self._lock._grants.latest(task_token())
         if hold is None:
-            raise RuntimeError(complaint)
+            raise RuntimeError(message)
         self._lock._proxy._check_valid(hold)
         return hold
 
 
-class Semaphore(Entered):
-    """And BoundedSemaphore."""
+class Semaphore(AsyncWithBlock):
+    """Semaphore and BoundedSemaphore."""
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
         return self._acquire(task_token(), new_ticket())
 
     async def _acquire(self, task: int, ticket: Ticket) -> bool:
         answer = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
-        self._takes.note(Take(task, ticket, answer.session))
+        self._grants.note(Grant(task, ticket, answer.session))
         return True
 
     def release(self) -> SentCall:
         task = task_token()
-        permit = self._takes.give_back(task)
+        permit = self._grants.give_back(task)
         if permit is not None:
             return event_loops.say(self._question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
-        if task == self._takes.unwinding:
-            return self._change("release", 1, PARENTS)  # refused, unless things are counted
+        if task == self._grants.forker:
+            return self._change("release", 1, PARENTS)  # refused, unless the semaphore is a counter
         if self._target.kind == "Semaphore":
             return self._change("release", 1)
-        return event_loops.say_now(self._question("release", calls.CHANGE, 1))  # it may be one too many
+        return event_loops.say_now(self._question("release", calls.CHANGE, 1))  # waits, since it may raise ValueError
 
     def locked(self) -> bool:
         return not self._read("value")
 
 
 class Event(Shared):
-    """A flag."""
+    """An Event."""
 
     async def wait(self) -> bool:
         ticket = new_ticket()
@@ -361,13 +359,13 @@ class Event(Shared):
 
 
 class Barrier(Shared):
-    """A party that is cancelled is withdrawn. (An undo would break it, as the end of a process does.)"""
+    """A cancelled party is withdrawn. (Undoing its call would break the barrier, as the end of a process does.)"""
 
     async def wait(self) -> int:
         ticket = new_ticket()
         meet = self._question("meet", calls.WAIT_BARRIER, ticket.token)
         wait = self._question("wait", calls.WAIT_BARRIER, False, ticket.token)
-        answer = await _ask_either(meet, wait, unheard=lambda _: None)
+        answer = await _ask_with_fallback(meet, wait, unheard=lambda _: None)
         return int(answer.value[0])
 
     async def reset(self) -> None:
@@ -390,31 +388,31 @@ class Barrier(Shared):
 
 
 class Queue(Shared):
-    """And LifoQueue and PriorityQueue."""
+    """Queue, LifoQueue and PriorityQueue."""
 
     async def put(self, item: Any) -> None:
         ticket = new_ticket()
-        body, priority = self._packed(item)
+        body, priority = self._encode(item)
         packed, parts = queue_items.split(body)
-        with self._moving(packed):
+        with self._transfer(packed):
             try:
                 for part in parts:
                     await event_loops.ask(self._question("add_part", calls.CALL, *part))
             except TypeError:
                 raise queue_items.too_large(body) from None
             put = self._question("put", calls.PUT, True, packed, priority, ticket.token)
-            await _ask_either(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
+            await _ask_with_fallback(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
 
     def put_nowait(self, item: Any) -> None:
-        body, priority = self._packed(item)
+        body, priority = self._encode(item)
         with _as_asyncio():
             packed = queue_items.send(self._proxy, body)
-        with self._moving(packed):
+        with self._transfer(packed):
             event_loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, packed, priority))
 
     @contextlib.contextmanager
-    def _moving(self, packed: bytes) -> Iterator[None]:
-        """That item is put or fetched. Of a large one nothing is left half way."""
+    def _transfer(self, packed: bytes) -> Iterator[None]:
+        """Wraps the sending or fetching of an item. If that fails, a large item is not left half transferred."""
         try:
             with _as_asyncio():
                 yield
@@ -423,7 +421,7 @@ class Queue(Shared):
                 event_loops.say(self._question("give_up", calls.CHANGE, packed), self)
             raise
 
-    def _packed(self, item: Any) -> tuple[bytes, Any]:
+    def _encode(self, item: Any) -> tuple[bytes, Any]:
         return encode_item(item, self._proxy._serializer), self._proxy._priority(item)
 
     def get(self) -> Coroutine[Any, Any, Any]:
@@ -435,12 +433,12 @@ class Queue(Shared):
                 answer = await event_loops.ask(self._question("get", calls.GET, True, ticket.token))
             body = await self._receive(answer.value) if is_voucher(answer.value) else answer.value
             if body is not None:
-                return self._unpacked(task, ticket, answer._replace(value=body))
+                return self._decode(task, ticket, answer._replace(value=body))
 
     async def _receive(self, voucher: bytes) -> bytes | None:
-        """As `parcels.receive`. Its last word is not awaited: a task that is cancelled there would lose the item."""
+        """As `queue_items.receive`. The confirmation blocks: a task that was cancelled there would lose the item."""
         parts: list[bytes] = []
-        with contextlib.suppress(LockLost), self._moving(voucher):
+        with contextlib.suppress(LockLost), self._transfer(voucher):
             while (
                 part := (await event_loops.ask(self._question("part", calls.READ, voucher, len(parts)))).value
             ) is not None:
@@ -456,19 +454,21 @@ class Queue(Shared):
                 answer = event_loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
             body = queue_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
             if body is not None:
-                return self._unpacked(task_token(), ticket, answer._replace(value=body))
+                return self._decode(task_token(), ticket, answer._replace(value=body))
 
-    def _unpacked(self, task: int, ticket: Ticket, answer: Answer) -> Any:
-        self._takes.note(Take(task, ticket, answer.session))
+    def _decode(self, task: int, ticket: Ticket, answer: Answer) -> Any:
+        self._grants.note(Grant(task, ticket, answer.session))
         return queue_items.decode(self._proxy, answer.value, self._proxy._serializer)
 
     def task_done(self) -> SentCall:
-        take = self._takes.give_back(task_token())
-        if take is None:
-            return event_loops.say_now(self._question("task_done", calls.CHANGE))  # it may be one too many
-        if not runtime.client().holds_are_valid(take.session):
-            raise LockLost(f"{self._target}: the item went back, or was lost, when session {take.session} ended")
-        return self._change("task_done", take.token, take.session)
+        grant = self._grants.give_back(task_token())
+        if grant is None:
+            return event_loops.say_now(
+                self._question("task_done", calls.CHANGE)
+            )  # waits, since it may raise ValueError
+        if not runtime.client().holds_are_valid(grant.session):
+            raise LockLost(f"{self._target}: the item went back, or was lost, when session {grant.session} ended")
+        return self._change("task_done", grant.token, grant.session)
 
     async def join(self) -> None:
         ticket = new_ticket()
@@ -507,32 +507,32 @@ _METHODS: Final[dict[str, type[Shared]]] = {
     "LifoQueue": Queue,
     "PriorityQueue": Queue,
 }
-"""Of each kind that coroutines have."""
+"""The methods of each kind."""
 
 
 def proxy_for(kind: str, named: Name, *arguments: Any, **options: Any) -> Any:
-    """What a thread has that makes the object with these arguments."""
+    """The proxy that a thread would get from these arguments."""
     cls = KINDS[kind].load()
-    if kind == "Condition":  # whose constructor would name the lock, too
-        proxy = cls._proxy_called(named)
+    if kind == "Condition":  # its constructor would also name the lock
+        proxy = cls._proxy_with_name(named)
         (proxy._lock,) = arguments
     else:
         proxy = cls(*arguments, name=kind, **options)
-        proxy._proxy_be(named, proxy._proxy_target.arguments)
+        proxy._proxy_set_name(named, proxy._proxy_target.arguments)
     return proxy
 
 
-def become(made: Any, proxy: Any) -> None:
-    """From here on it is the group's."""
-    cls: type = made._proxy_plain or type(made)
+def become(instance: Any, proxy: Any) -> None:
+    """Turns the instance into a shared one, with that proxy."""
+    cls: type = instance._proxy_public or type(instance)
     cls = _shared_class(cls)
-    made._proxy = proxy
-    made.__class__ = cls
+    instance._proxy = proxy
+    instance.__class__ = cls
 
 
 @functools.cache
 def _shared_class(cls: type[Any]) -> type[Any]:
-    """What objects of `cls` are when shared. A user's methods stay in front, so that `super()` leads here."""
+    """The class that instances of `cls` have when shared. A user's overrides stay first, so `super()` leads here."""
     ours: Any = next(base for base in cls.__mro__ if "_proxy_kind" in vars(base))
     methods = _METHODS[ours._proxy_kind]
     own = [name for name in ("_get", "_put") if getattr(cls, name, None) is not getattr(ours, name, None)]
@@ -543,11 +543,11 @@ def _shared_class(cls: type[Any]) -> type[Any]:
         )
     body = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__doc__": cls.__doc__}
     bases = (methods, cls) if cls is ours else (cls, _shared_class(ours))
-    known = {"_proxy_plain": cls, "_proxy_methods": methods}
+    known = {"_proxy_public": cls, "_proxy_methods": methods}
     return types.new_class(cls.__name__, bases, exec_body=lambda names: names.update(body, **known))
 
 
 def _revive(cls: Any, proxy: Any) -> Any:
-    made = cls.__new__(cls)
-    become(made, proxy)
-    return made
+    instance = cls.__new__(cls)
+    become(instance, proxy)
+    return instance

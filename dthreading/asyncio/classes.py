@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The classes of `dthreading.asyncio`. Who shares an object is decided as for threads (`primitives.naming`).
+"""The public classes of `dthreading.asyncio`. They are named and shared by the same rules as for threads.
 
-A private one is asyncio's own, and bound to its loop, until it is pickled. Its methods here add two things: who waits
-when it moves goes on in the group, and what a shared one returns to be awaited can be awaited. All that a call needs is
-loaded with the first shared one, which has the methods of `async_proxies` in front of these.
+A private object is asyncio's own, bound to its loop, until it is pickled. The methods here add two things to asyncio's:
+a task that waits during a move continues in the group, and `release`, `set` and the like return an awaitable, as they
+do when shared. The client is imported with the first shared object, whose methods are in `async_proxies`.
 """
 
-# ruff: noqa: SLF001, PLC0415 - proxies know each other; and see above
+# ruff: noqa: SLF001, PLC0415 - proxies know each other; the client is imported lazily
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ T = TypeVar("T")
 
 
 class Moved(Exception):
-    """Raised in whoever waits for a private object when the group gets it."""
+    """Raised in the tasks that wait for a private object when it moves to the group."""
 
 
 class _Done:
-    """What has happened already."""
+    """An awaitable that is already complete."""
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from ()
@@ -56,29 +56,29 @@ class _Done:
 _DONE: Final = _Done()
 
 
-def _share(made: _Shareable, named: naming.Name | None = None) -> None:
+def _share(instance: _Shareable, named: naming.Name | None = None) -> None:
     with loading():
         from dthreading.asyncio import migration
-    migration.share(made, named)
+    migration.share(instance, named)
 
 
 class _Shareable:
-    """What all have in common."""
+    """The base of all classes here."""
 
     _proxy_kind: ClassVar[str]
-    """What the replicas call it."""
-    _proxy_moved: ClassVar = Moved
+    """The kind's name on the wire."""
+    _proxy_moved_error: ClassVar = Moved
 
-    # Of a shared one:
+    # When shared:
     _proxy: Any
-    _proxy_plain: ClassVar[Any] = None
-    """The class that users know."""
+    _proxy_public: ClassVar[Any] = None
+    """The class that the user instantiated."""
     _proxy_methods: ClassVar[Any] = None
-    """Those of `async_proxies`."""
+    """The class in `async_proxies` that has its methods."""
 
-    # Of a private one:
+    # While private:
     _proxy_conditions: Iterable[Condition] = ()
-    """Those over this lock."""
+    """The conditions over this lock."""
 
     if TYPE_CHECKING:
 
@@ -87,10 +87,10 @@ class _Shareable:
             """The name under which the group knows it. A private one has none."""
             ...
 
-    def _proxy_name(self, name: str | None) -> naming.Name | None:
-        """That of the object whose constructor calls this; None: it is private."""
-        if self._proxy_plain is not None:  # as in `type(lock)()`
-            self.__class__ = self._proxy_plain
+    def _proxy_choose_name(self, name: str | None) -> naming.Name | None:
+        """The name of the object whose constructor calls this. None: it is private."""
+        if self._proxy_public is not None:  # as in `type(lock)()`
+            self.__class__ = self._proxy_public
         if name is not None:
             return naming.name_given(self, name, 1)
         if "_proxy_kind" in vars(type(self)) and naming.private_site(2, self._proxy_kind) is not None:
@@ -98,16 +98,16 @@ class _Shareable:
         named = naming.name_for(self, type(self).__name__)
         return None if named.lifetime is Lifetime.PRIVATE else named
 
-    def _proxy_stays(self, named: naming.Name | None, *arguments: Any, **options: Any) -> bool:
-        """Whether it begins as asyncio's own. If not, it is the group's by now."""
+    def _proxy_init(self, named: naming.Name | None, *arguments: Any, **options: Any) -> bool:
+        """Shares the object if it has a name. Returns whether it is private, and so needs asyncio's constructor."""
         if named is None:
-            self._proxy_made = arguments, options
+            self._proxy_arguments = arguments, options
             self._proxy_loop = asyncio._get_running_loop()
             return True
-        self._proxy_be(self._proxy_kind, named, *arguments, **options)
+        self._proxy_share_as(self._proxy_kind, named, *arguments, **options)
         return False
 
-    def _proxy_be(self, kind: str, named: naming.Name, *arguments: Any, **options: Any) -> None:
+    def _proxy_share_as(self, kind: str, named: naming.Name, *arguments: Any, **options: Any) -> None:
         with loading():
             from dthreading.asyncio import async_proxies
         async_proxies.become(self, async_proxies.proxy_for(kind, named, *arguments, **options))
@@ -115,11 +115,6 @@ class _Shareable:
     def __reduce_ex__(self, protocol: Any) -> Any:
         _share(self)
         return self._proxy_methods.__reduce_ex__(self, protocol)
-
-
-def _unknown(kind: str) -> naming.Name:
-    """The name of a private object that is the group's from the start."""
-    return naming.Name(naming.mint(kind), Lifetime.PRIVATE)
 
 
 class Lock(_Shareable, asyncio.Lock):
@@ -135,11 +130,11 @@ class Lock(_Shareable, asyncio.Lock):
     _proxy_kind = "Lock"
 
     def __init__(self, *, name: str | None = None) -> None:
-        if self._proxy_stays(self._proxy_name(name)):
+        if self._proxy_init(self._proxy_choose_name(name)):
             super().__init__()
 
     async def acquire(self) -> Literal[True]:
-        """Wait until it is ours."""
+        """Wait until the lock is acquired."""
         try:
             await asyncio.Lock.acquire(self)
             if self._proxy_methods is None:
@@ -150,7 +145,7 @@ class Lock(_Shareable, asyncio.Lock):
         return True
 
     def release(self) -> Awaitable[None]:  # type: ignore[override]
-        """Free it; any task of this process may. Returns at once, and can be awaited."""
+        """Release the lock; any task of this process may. Returns at once, and can be awaited."""
         asyncio.Lock.release(self)
         return _DONE
 
@@ -165,7 +160,7 @@ class Lock(_Shareable, asyncio.Lock):
 class ReadWriteLock(_Shareable):
     """`dthreading.ReadWriteLock` for tasks: `async with lock.reader:`, `async with lock.writer:`.
 
-    asyncio has none of its own, so a private one, too, is the group's from the start.
+    asyncio has no such class, so even a private one lives in the group from the start.
 
     Args:
         name: as for `Lock`.
@@ -188,7 +183,7 @@ class ReadWriteLock(_Shareable):
             ...
 
     def __init__(self, *, name: str | None = None) -> None:
-        self._proxy_be(self._proxy_kind, self._proxy_name(name) or _unknown(self._proxy_kind))
+        self._proxy_share_as(self._proxy_kind, self._proxy_choose_name(name) or naming.private_name(self._proxy_kind))
 
 
 class Condition(_Shareable, asyncio.Condition):
@@ -204,12 +199,12 @@ class Condition(_Shareable, asyncio.Condition):
     _proxy_kind = "Condition"
 
     def __init__(self, lock: asyncio.Lock | None = None, *, name: str | None = None) -> None:
-        named = self._proxy_name(name)
+        named = self._proxy_choose_name(name)
         if lock is None:
             lock = Lock.__new__(Lock)
             if named is not None:
-                lock._proxy_be("RLock", named.of_lock())  # the one that threads have there
-            elif lock._proxy_stays(None):
+                lock._proxy_share_as("RLock", named.of_lock())  # as for threads, which may share it
+            elif lock._proxy_init(None):
                 asyncio.Lock.__init__(lock)
         if not isinstance(lock, Lock):
             if named is not None:
@@ -218,40 +213,40 @@ class Condition(_Shareable, asyncio.Condition):
                     " servers, which know nothing of a lock of one process"
                 )
             super().__init__(lock)
-        elif named is None and lock._proxy_plain is None:
+        elif named is None and lock._proxy_public is None:
             super().__init__(lock)
             conditions = vars(lock).setdefault("_proxy_conditions", weakref.WeakSet())
             conditions.add(self)
         else:
-            if named is not None and lock._proxy_plain is None:
+            if named is not None and lock._proxy_public is None:
                 _share(lock, named.of_lock())
             self._lock = lock
-            self._proxy_be("Condition", named or _unknown("Condition"), lock._proxy)
+            self._proxy_share_as("Condition", named or naming.private_name("Condition"), lock._proxy)
 
     if TYPE_CHECKING:
 
         def release(self) -> Awaitable[None]:  # type: ignore[override]
-            """The lock's."""
+            """Release the underlying lock."""
             ...
 
     @property
     def fence(self) -> int | None:
-        """The lock's."""
+        """The fence of the underlying lock."""
         return self._lock.fence
 
     async def wait(self) -> Literal[True]:
-        """Free the lock, wait to be notified, and hold the lock again: also when this is cancelled."""
-        with contextlib.suppress(Moved):  # as if notified, which it may have missed: its caller looks again
+        """Release the lock, wait to be notified, and reacquire the lock, even if cancelled."""
+        with contextlib.suppress(Moved):  # a spurious wake-up, since it may have missed a notification
             await asyncio.Condition.wait(self)
         return True
 
     def notify(self, n: int = 1) -> Awaitable[None]:  # type: ignore[override]
-        """Wake up to `n` of those who wait. Returns at once, and can be awaited."""
+        """Wake up to `n` waiters. Returns at once, and can be awaited."""
         asyncio.Condition.notify(self, n)
         return _DONE
 
     def notify_all(self) -> Awaitable[None]:  # type: ignore[override]
-        """Wake all who wait. Returns at once, and can be awaited."""
+        """Wake all waiters. Returns at once, and can be awaited."""
         asyncio.Condition.notify_all(self)
         return _DONE
 
@@ -269,7 +264,7 @@ class Semaphore(_Shareable, asyncio.Semaphore):
     _proxy_kind = "Semaphore"
 
     def __init__(self, value: int = 1, *, name: str | None = None) -> None:
-        if self._proxy_stays(self._proxy_name(name), value):
+        if self._proxy_init(self._proxy_choose_name(name), value):
             super().__init__(value)
 
     async def acquire(self) -> Literal[True]:
@@ -284,7 +279,7 @@ class Semaphore(_Shareable, asyncio.Semaphore):
         return True
 
     def release(self) -> Awaitable[None]:  # type: ignore[override]
-        """Give a permit. Returns at once, and can be awaited."""
+        """Release a permit. Returns at once, and can be awaited."""
         super().release()
         return _DONE
 
@@ -295,8 +290,8 @@ class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
     __module__ = "dthreading.asyncio"
     _proxy_kind = "BoundedSemaphore"
 
-    def __init__(self, value: int = 1, *, name: str | None = None) -> None:  # its errors bear its own name
-        if self._proxy_stays(self._proxy_name(name), value):
+    def __init__(self, value: int = 1, *, name: str | None = None) -> None:  # so that errors name this class
+        if self._proxy_init(self._proxy_choose_name(name), value):
             asyncio.BoundedSemaphore.__init__(self, value)
 
 
@@ -312,11 +307,11 @@ class Event(_Shareable, asyncio.Event):
     _proxy_kind = "Event"
 
     def __init__(self, *, name: str | None = None) -> None:
-        if self._proxy_stays(self._proxy_name(name)):
+        if self._proxy_init(self._proxy_choose_name(name)):
             super().__init__()
 
     async def wait(self) -> Literal[True]:
-        """Wait until the flag is up."""
+        """Wait until the flag is set."""
         try:
             return await asyncio.Event.wait(self)
         except Moved:
@@ -325,12 +320,12 @@ class Event(_Shareable, asyncio.Event):
         return True
 
     def set(self) -> Awaitable[None]:  # type: ignore[override]
-        """Raise the flag. Returns at once, and can be awaited."""
+        """Set the flag. Returns at once, and can be awaited."""
         asyncio.Event.set(self)
         return _DONE
 
     def clear(self) -> Awaitable[None]:  # type: ignore[override]
-        """Lower the flag. Returns at once, and can be awaited."""
+        """Clear the flag. Returns at once, and can be awaited."""
         asyncio.Event.clear(self)
         return _DONE
 
@@ -339,7 +334,7 @@ class Barrier(_Shareable, asyncio.Barrier):
     """`asyncio.Barrier` for all processes that use the group. The end of a process that waits at it breaks it.
 
     Args:
-        parties: how many must come.
+        parties: how many must arrive.
         name: as for `Lock`.
 
     """
@@ -348,11 +343,11 @@ class Barrier(_Shareable, asyncio.Barrier):
     _proxy_kind = "Barrier"
 
     def __init__(self, parties: int, *, name: str | None = None) -> None:
-        if self._proxy_stays(self._proxy_name(name), parties) or parties < 1:  # asyncio says what is wrong with that
+        if self._proxy_init(self._proxy_choose_name(name), parties) or parties < 1:  # asyncio raises the ValueError
             super().__init__(parties)
 
     async def wait(self) -> int:
-        """Wait for all parties. Returns 0 for the first that came, up to parties - 1 for the last."""
+        """Wait for all parties. Returns the order of arrival, from 0 to parties - 1."""
         try:
             return await asyncio.Barrier.wait(self)
         except Moved:
@@ -383,7 +378,7 @@ class Queue(_Shareable, asyncio.Queue[T]):
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
     ) -> None:
-        if self._proxy_stays(self._proxy_name(name), maxsize, redeliver=redeliver, serializer=serializer):
+        if self._proxy_init(self._proxy_choose_name(name), maxsize, redeliver=redeliver, serializer=serializer):
             super().__init__(maxsize)
 
     async def put(self, item: T) -> None:
@@ -397,7 +392,7 @@ class Queue(_Shareable, asyncio.Queue[T]):
         await self._proxy_methods.put(self, item)
 
     async def get(self) -> T:
-        """Take the next item out; wait while there is none."""
+        """Grant the next item out; wait while there is none."""
         try:
             return await asyncio.Queue.get(self)
         except (Moved, asyncio.QueueEmpty):
@@ -407,7 +402,7 @@ class Queue(_Shareable, asyncio.Queue[T]):
         return item
 
     async def join(self) -> None:
-        """Wait until all items that were put are dealt with."""
+        """Wait until `task_done` was called for every item that was put."""
         try:
             await asyncio.Queue.join(self)
             return
@@ -416,14 +411,14 @@ class Queue(_Shareable, asyncio.Queue[T]):
         await self._proxy_methods.join(self)
 
     def task_done(self) -> Awaitable[None]:  # type: ignore[override]
-        """Say that one item that was taken out is dealt with. Returns at once, and can be awaited."""
+        """Mark one fetched item as processed. Returns at once, and can be awaited."""
         asyncio.Queue.task_done(self)
         return _DONE
 
     if sys.version_info >= (3, 13):
 
         def shutdown(self, immediate: bool = False) -> Awaitable[None]:  # type: ignore[override]
-            """No more puts, and gets until it is empty. Returns at once, and can be awaited."""
+            """Refuse further puts, and gets once the queue is empty. Returns at once, and can be awaited."""
             asyncio.Queue.shutdown(self, immediate)
             return _DONE
 
@@ -450,8 +445,8 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
-        named = self._proxy_name(name)
-        if named is None and key is not None:  # asyncio's knows of none
-            named = _unknown("PriorityQueue")
-        if self._proxy_stays(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):
+        named = self._proxy_choose_name(name)
+        if named is None and key is not None:  # asyncio's has no `key`
+            named = naming.private_name("PriorityQueue")
+        if self._proxy_init(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):
             asyncio.Queue.__init__(self, maxsize)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the tasks of this process have taken of one object and not given back: holds, permits, items.
+"""Records what the tasks of this process have acquired of one object: lock holds, permits, items.
 
-A thread makes one call at a time, so to the group its number says which of its takes is meant. A task may have many
-calls under way, and another task may give back what it took. So here each take has a number of its own.
+A thread makes one call at a time, so its token tells the group which grant it means. A task may have many calls in
+flight, and another task may release what it acquired. So here each grant has its own token.
 """
 
 import _thread
@@ -16,13 +16,13 @@ from dthreading.connection.event_loops import running_loop
 from dthreading.connection.thread_ids import Ticket, thread_token
 from dthreading.primitives.process_records import Record, is_own, outliving
 
-__all__ = ["NOBODY", "Take", "Takes", "new_ticket", "task_token"]
+__all__ = ["NOBODY", "Grant", "Grants", "new_ticket", "task_token"]
 
-TAKES_MAX: Final = 16_384
-"""So many are remembered of one object, and the oldest is forgotten: many programs never call `task_done`."""
+GRANTS_MAX: Final = 16_384
+"""The most grants on record for one object. The oldest is dropped, since many programs never call `task_done`."""
 
 NOBODY: Final = 0
-"""In the place of a task's number: it was taken while the object was private."""
+"""In place of a task's token, for what was acquired while the object was private."""
 
 _tasks: Final[weakref.WeakKeyDictionary["asyncio.Task[Any]", Ticket]] = weakref.WeakKeyDictionary()
 
@@ -33,20 +33,20 @@ def _running_task() -> "asyncio.Task[Any] | None":
 
 
 def new_ticket() -> Ticket:
-    """For one call of the running task."""
+    """A new token for one call of the running task."""
     return Ticket(_running_task())
 
 
 def task_token() -> int:
-    """The number of the running task; outside of any, that of the thread."""
+    """The token of the running task; outside a task, that of the thread."""
     task = _running_task()
     if task is None:
         return thread_token()
     return (_tasks.get(task) or _tasks.setdefault(task, Ticket(task))).token
 
 
-class Take(NamedTuple):
-    """One grant."""
+class Grant(NamedTuple):
+    """One hold, permit or item."""
 
     task: int
     ticket: Ticket
@@ -55,80 +55,81 @@ class Take(NamedTuple):
 
     @property
     def token(self) -> int:
-        """What the group takes for the number of its thread."""
+        """What the group sees as the holding thread."""
         return self.ticket.token
 
 
-def _of_this_process(takes: Iterable[Take]) -> Iterator[Take]:
-    return (take for take in takes if not take.session or is_own(take.session))
+def _of_this_process(grants: Iterable[Grant]) -> Iterator[Grant]:
+    return (grant for grant in grants if not grant.session or is_own(grant.session))
 
 
-class Takes(Record):
-    """Those of one object, oldest first."""
+class Grants(Record):
+    """The grants of one object, oldest first."""
 
-    __slots__ = ("_all", "_by_task", "_updating", "unwinding")
+    __slots__ = ("_all", "_by_task", "_updating", "forker")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
-        self.unwinding: int | None = None
-        """The thread that has forked this process while tasks had something. It is in no task any more, and may come to
-        the end of its parent's `async with`."""
-        self._all: OrderedDict[int, Take] = OrderedDict()
-        self._by_task: dict[int, OrderedDict[int, Take]] = {}
+        self.forker: int | None = None
+        """The thread that forked this process while tasks had grants. It is in no task any more, and may reach the end
+        of its parent's `async with`.
+        """
+        self._all: OrderedDict[int, Grant] = OrderedDict()
+        self._by_task: dict[int, OrderedDict[int, Grant]] = {}
         self._updating = _thread.RLock()  # for loops in several threads
 
-    def note(self, take: Take) -> None:
-        """It was granted."""
+    def note(self, grant: Grant) -> None:
+        """Records a grant."""
         with self._updating:
-            token = take.token
-            self._all[token] = self._by_task.setdefault(take.task, OrderedDict())[token] = take
-            if len(self._all) > TAKES_MAX:
+            token = grant.token
+            self._all[token] = self._by_task.setdefault(grant.task, OrderedDict())[token] = grant
+            if len(self._all) > GRANTS_MAX:
                 self.forget(next(iter(self._all.values())))
             if self._outlives_proxies:
                 outliving.add(self)
 
-    def latest(self, task: int) -> Take | None:
-        """That of this task, else that of any: the hold of a lock."""
+    def latest(self, task: int) -> Grant | None:
+        """The latest grant of that task, else of any task: for a lock, its hold."""
         with self._updating:
             return next(_of_this_process(reversed(self._by_task.get(task, self._all).values())), None)
 
-    def give_back(self, task: int) -> Take | None:
-        """Takes the one off the record that this task means: its oldest in its latest session, else the oldest of any
-        task, which is one that may be lost.
+    def give_back(self, task: int) -> Grant | None:
+        """Removes the grant that a release by this task means: its oldest in its latest session, else the oldest of any
+        task, which may be lost.
         """
         with self._updating:
             own = self._by_task.get(task)
             if own is not None:
                 session = next(reversed(own.values())).session
-                take = next((one for one in own.values() if one.session == session), None)
+                grant = next((one for one in own.values() if one.session == session), None)
             else:
-                take = None if task == self.unwinding else next(_of_this_process(self._all.values()), None)
-            if take is not None:
-                self.forget(take)
-            return take
+                grant = None if task == self.forker else next(_of_this_process(self._all.values()), None)
+            if grant is not None:
+                self.forget(grant)
+            return grant
 
-    def forget(self, take: Take) -> None:
-        """It is given back."""
+    def forget(self, grant: Grant) -> None:
+        """Removes a grant, if it is on record."""
         with self._updating:
-            token = take.token
+            token = grant.token
             if self._all.pop(token, None) is None:
                 return
-            own = self._by_task[take.task]
+            own = self._by_task[grant.task]
             del own[token]
             if not own:
-                del self._by_task[take.task]
+                del self._by_task[grant.task]
             if not self._all:
                 outliving.discard(self)
 
     def has(self, session: int) -> bool:
         with self._updating:
-            return any(take.session == session for take in self._all.values())
+            return any(grant.session == session for grant in self._all.values())
 
     def takers(self, session: int) -> dict[int, int]:
         if not self._updating.acquire(blocking=False):
             return {}
         try:
-            return {take.token: 1 for take in self._all.values() if take.session == session}
+            return {grant.token: 1 for grant in self._all.values() if grant.session == session}
         finally:
             self._updating.release()
 
@@ -138,7 +139,7 @@ class Takes(Record):
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:
-        del forker  # it has a new number by now
-        self.unwinding = thread_token() if self._all else None
-        self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
+        del forker  # it has a new token by now
+        self.forker = thread_token() if self._all else None
+        self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - instance for this
         self.forget_all()

@@ -82,7 +82,9 @@ class Shared(Proxy):
         if name is None:
             self._proxy_init(None, *described)
         else:
-            self._proxy_be(name_given(self, name, 1, alone=True), described)  # in the namespace of `named`'s caller
+            self._proxy_set_name(
+                name_given(self, name, 1, alone=True), described
+            )  # in the namespace of `named`'s caller
 
     def _proxy_settle(self) -> None:
         if not self._proxy_target.arguments:

@@ -19,14 +19,14 @@ from dthreading.primitives.bytecode import (
     operation_after,
     store_after,
 )
-from dthreading.primitives.complaints import Complaint
+from dthreading.primitives.complaints import NameWarning
 from dthreading.wire.module_names import module_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-__all__ = ["another_class_called", "automatic_name", "complain", "is_never_named"]
+__all__ = ["another_class_called", "automatic_name", "is_never_named", "warn_of_private"]
 
 MODES: Final = ("auto", "warn", "strict")
 
@@ -91,7 +91,7 @@ def _class_scope(frame: FrameType) -> str | None:
 # --- warnings
 
 
-def _complaint(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Complaint:
+def _warning(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> NameWarning:
     why = "was evaluated before in this process" if repeated else "makes a new object on each evaluation"
     message = (
         f"this {kind}() {why}, so it is private: no other process shares it by name."
@@ -101,7 +101,7 @@ def _complaint(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> C
     module = frame.f_globals.get("__name__", "<unknown>")
     registry = frame.f_globals.setdefault("__warningregistry__", {})
     call = (id(frame.f_code), frame.f_lasti)
-    return Complaint(message, frame.f_code.co_filename, frame.f_lineno, module, registry, call)
+    return NameWarning(message, frame.f_code.co_filename, frame.f_lineno, module, registry, call)
 
 
 def _consumed(frame: FrameType) -> bool:
@@ -121,7 +121,7 @@ def _example_name(frame: FrameType, kind: str) -> str:
     return f"{module}.{owner.replace('__init__.', '')}{target or kind.lower()}"
 
 
-def complain(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> Complaint | None:
+def warn_of_private(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> NameWarning | None:
     """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `of_table` returns the advice
     for an object in a module's table, which every line that uses the table has to name alike.
 
@@ -135,8 +135,8 @@ def complain(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeat
     if mode == "auto":
         return None
     advice = of_table()
-    complaint = _complaint(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)
+    warning = _warning(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)
     if not advice and _consumed(frame):
-        return complaint
-    complaint.utter()
+        return warning
+    warning.issue()
     return None

@@ -11,14 +11,14 @@ from typing import Any, Final, NamedTuple
 from dthreading.config import NAMING_VARIABLE
 from dthreading.errors import AmbiguousName
 
-__all__ = ["Complaint", "PrivateNameWarning", "told"]
+__all__ = ["NameWarning", "PrivateNameWarning", "warned_sites"]
 
 
 class PrivateNameWarning(UserWarning):
     """An unnamed object was made where each evaluation makes a new one, so no other process shares it by name."""
 
 
-class Complaint(NamedTuple):
+class NameWarning(NamedTuple):
     """The warning that an object is private, with the place where it was made."""
 
     message: str
@@ -28,15 +28,15 @@ class Complaint(NamedTuple):
     registry: dict[Any, Any]
     call: tuple[int, int]
 
-    def utter(self) -> None:
+    def issue(self) -> None:
         """Warns or, in strict mode, raises. The warnings registry shows it once per call site."""
         if os.environ.get(NAMING_VARIABLE) == "strict":
             raise AmbiguousName(f"{self.filename}:{self.line}: {self.message}")
         warnings.warn_explicit(
             self.message, PrivateNameWarning, self.filename, self.line, module=self.module, registry=self.registry
         )
-        told.add(self.call)
+        warned_sites.add(self.call)
 
 
-told: Final[set[tuple[int, int]]] = set()
+warned_sites: Final[set[tuple[int, int]]] = set()
 """The call sites that were already warned about, as (id of the code, offset)."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Condition: a line of waiters beside a lock."""
+"""Condition: waiting for a notification, under a Lock or RLock."""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -15,7 +15,7 @@ from dthreading.primitives.holds import Hold
 from dthreading.primitives.locks import Lock, Ownable, RLock
 from dthreading.primitives.positional_name import named_by_keyword
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import whole
+from dthreading.primitives.sizes import as_count
 from dthreading.session.calls import RELEASE, WAIT_CONDITION
 from dthreading.wire.messages import Lifetime
 
@@ -33,8 +33,8 @@ T = TypeVar("T")
 class Condition(Proxy):
     """`threading.Condition` for all processes that use the group.
 
-    wait() is one command to the group: it frees the lock, waits to be notified, answers once the lock is held again.
-    A predicate given to wait_for() is evaluated here: let it read what all processes share, or it shares nothing.
+    wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.
+    The predicate of wait_for() runs in this process, so it must read state that all processes share.
 
     Args:
         lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
@@ -60,40 +60,40 @@ class Condition(Proxy):
             return
         named = self._proxy_named.of_lock()
         if lock is None:
-            lock = RLock._proxy_called(named)
+            lock = RLock._proxy_with_name(named)
         elif isinstance(lock, local.Local):
             local.share(lock, named)
         elif not lock._proxy_settled and lock._proxy_target.lifetime == Lifetime.PRIVATE:
-            lock._proxy_be(named, ())
+            lock._proxy_set_name(named, ())
         self._lock: Lock | RLock = lock
 
     def _proxy_settle(self) -> None:
         if not self._lock._proxy_settled:
             self._lock._proxy_settle()
-        self._proxy_moved()
+        self._proxy_relocated()
         super()._proxy_settle()
 
-    def _proxy_moved(self) -> None:
+    def _proxy_relocated(self) -> None:
         lock = self._lock._proxy_target
         self._proxy_target.arguments = (lock.namespace, lock.name, lock.kind)
 
-    # --- the lock's own
+    # --- forwarded to the lock
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """The lock's."""
+        """Acquire the underlying lock."""
         return self._lock.acquire(blocking, timeout)
 
     def release(self) -> None:
-        """The lock's."""
+        """Release the underlying lock."""
         self._lock.release()
 
     def locked(self) -> bool:
-        """The lock's."""
+        """Whether the underlying lock is held."""
         return self._lock.locked()
 
     @property
     def fence(self) -> int | None:
-        """The lock's."""
+        """The fence of the underlying lock."""
         return self._lock.fence
 
     def __enter__(self) -> bool:
@@ -128,7 +128,7 @@ class Condition(Proxy):
     # --- waiting and waking
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Free the lock, wait to be notified or for the time to run out, and hold the lock again.
+        """Release the lock, wait for a notification or the timeout, and reacquire the lock.
 
         Returns:
             Whether it was notified.
@@ -188,11 +188,11 @@ class Condition(Proxy):
         return result
 
     def notify(self, n: float = 1) -> None:
-        """Wake up to `n` of those who wait; they return one after the other, as each gets the lock."""
-        self._notify(max(0, whole(n)))
+        """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
+        self._notify(max(0, as_count(n)))
 
     def notify_all(self) -> None:
-        """Wake all who wait."""
+        """Wake all waiters."""
         self._notify(-1)
 
     def notifyAll(self) -> None:  # noqa: N802 - the standard library's
@@ -201,25 +201,25 @@ class Condition(Proxy):
         self.notify_all()
 
     def _notify(self, n: int) -> None:
-        if self._proxy_target.known and self._lock._is_held_locally():
+        if self._proxy_target.known and self._lock._holds_kept():
             return  # nobody waits: a lock is not kept while anybody does
         thread, hold = self._held("cannot notify on un-acquired lock")
         lock = self._lock._proxy_target
         self._ask("notify", (lock, thread, n, None if hold is None else hold.fence), RELEASE, None, (lock,))
 
-    def _held(self, complaint: str) -> tuple[int, Hold | None]:
-        """The calling thread and its hold: of a Lock the hold of any thread will do, as in the standard library."""
+    def _held(self, message: str) -> tuple[int, Hold | None]:
+        """The calling thread and its hold. For a Lock any thread's hold will do, as in the standard library."""
         if not self._proxy_settled:
             self._proxy_settle()
         thread = runtime.thread_token()
         if isinstance(self._lock, RLock):
             hold = self._lock._proxy_holds.of(thread)
             if hold is None:
-                raise RuntimeError(complaint)
+                raise RuntimeError(message)
         else:
             hold = self._lock._proxy_holds.of_anybody(thread)
             if hold is None and self._lock._proxy_holds.inherited:
-                raise RuntimeError(complaint)  # our parent held it when it forked us
+                raise RuntimeError(message)  # our parent held it when it forked us
             if hold is None:
                 self._lock.locked()  # recalls a kept lock, so that the group knows whether it is held
         if hold is not None:

@@ -14,7 +14,7 @@ from dthreading.connection.admin_client import ask_server
 from dthreading.connection.notifier import logger
 from dthreading.errors import DThreadingError
 
-__all__ = ["leaves_items"]
+__all__ = ["note_unnamed_queue"]
 
 
 ANSWER_S: Final = 1.0
@@ -24,13 +24,13 @@ _has_queues = False
 """Whether an unnamed queue was made that others may share."""
 
 
-def leaves_items() -> None:
+def note_unnamed_queue() -> None:
     """Notes that an unnamed queue was made that others may share."""
     global _has_queues  # noqa: PLW0603 - a fact of the process
     _has_queues = True
 
 
-def _say_what_ends() -> None:
+def _warn_of_lost_items() -> None:
     if not _has_queues or not config.current().embedded:
         return
     left = []
@@ -45,4 +45,4 @@ def _say_what_ends() -> None:
         )  # fmt: skip
 
 
-runtime.last_words.append(_say_what_ends)
+runtime.last_words.append(_warn_of_lost_items)

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this process has acquired and not released: the record that lets a release name the very hold it ends.
+"""Records the Lock and RLock holds of this process, so that a release can name the exact hold that it ends.
 
 The record belongs to the lock, not to a proxy: a second `Lock(name="orders")` in the process releases what the first
-acquired. A hold that was lost stays on record until its thread acquires again, so that each late release of it hears
-`LockLost`: forgotten, the second one would pass for a release by somebody who never held the lock, and free the hold of
-whoever has it by then.
+acquired. A lost hold stays on record until its thread acquires again, so that every late release raises `LockLost`.
+Otherwise the second one would look like a release by a non-holder, and free the new holder's lock.
 """
 
 import os
@@ -20,43 +19,43 @@ __all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
 
 
 class Hold(NamedTuple):
-    """One grant. It is valid in the session that it was given to, and in no other."""
+    """One grant, valid only in its session."""
 
     fence: int
     session: int
     depth: int
     left: int = 0
-    """Of an RLock: levels whose release got no answer. Their thread has left them, unless it tries again."""
+    """RLock levels whose release got no answer. The thread has left them, unless it retries."""
     inner: int = 0
-    """Of an RLock: levels below those, which nobody but this process need know of."""
+    """RLock levels beyond `depth`, of which only this process knows."""
 
 
 class Holds(KeepableRecord):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "_pin", "anybody", "inherited", "unwound")
+    __slots__ = ("_by_thread", "_pin", "anybody", "forker_held", "inherited")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.inherited = False
-        """The parent held it when this process was forked: what is not on record here may be the parent's."""
-        self.unwound = False
-        """It was the forking thread that held it, so this process may come to the parent's `finally: release()`."""
+        """Whether the parent held the lock when it forked this process."""
+        self.forker_held = False
+        """Whether the forking thread held it, so that this process may reach the parent's `finally: release()`."""
         self.anybody = 0
-        """The number under which a private Lock's holder was noted, who may be any thread."""
+        """The token under which the unknown holder of a private Lock was recorded when it moved."""
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
         self._pin: object = None
 
-    def local_for(self, thread: int) -> Any:
-        """The `KeptLock`, unless `thread` has a hold of the group to end first, lost or not."""
-        return None if thread in self._by_thread else self.local
+    def kept_for(self, thread: int) -> Any:
+        """The `KeptLock`, unless `thread` first has to release a hold in the group, lost or not."""
+        return None if thread in self._by_thread else self.kept
 
     def of(self, thread: int) -> Hold | None:
-        """What `thread` holds, by our record. A local hold is the group's from here on."""
-        if (local := self.local) is not None and local.fence and thread not in self._by_thread:
-            local.close()
+        """What `thread` holds, by our record. A hold of a kept lock is first handed over to the group."""
+        if (kept := self.kept) is not None and kept.fence and thread not in self._by_thread:
+            kept.close()
         return self._by_thread.get(thread)
 
     def of_anybody(self, thread: int) -> Hold | None:
@@ -74,7 +73,7 @@ class Holds(KeepableRecord):
         return next((hold.inner for hold in list(self._by_thread.values()) if hold.fence == fence), 0)
 
     def note(self, thread: int, hold: Hold) -> None:
-        """`thread` has been granted this."""
+        """Records a grant to `thread`."""
         self._by_thread[thread] = hold
         if self._outlives_proxies:
             outliving.add(self)
@@ -85,13 +84,15 @@ class Holds(KeepableRecord):
             outliving.add(self)
 
     def stay_attached(self, pin: object) -> None:
-        """Until nothing is held. Force needs an attachment, and a proxy that has only taken turns here has none."""
+        """Keeps the keeper's attachment until nothing is held. A forced release needs one, and a proxy that joined the
+        line just as it closed has none.
+        """
         self._pin = pin
         if not self._by_thread:
             self._pin = None
 
     def forget(self, hold: Hold) -> None:
-        """It was given back, by whatever thread."""
+        """Removes a hold, whichever thread it was granted to."""
         for thread, other in list(self._by_thread.items()):
             if other.fence == hold.fence and self._by_thread.get(thread) is other:
                 self._by_thread.pop(thread, None)
@@ -104,7 +105,7 @@ class Holds(KeepableRecord):
     def leave_to_parent(self, forker: int) -> None:
         self.stop_keeping()
         self.inherited = self.inherited or bool(self._by_thread)
-        self.unwound = self.unwound or forker in self._by_thread or self.anybody in self._by_thread
+        self.forker_held = self.forker_held or forker in self._by_thread or self.anybody in self._by_thread
         self.forget_all()
 
     def forget_all(self) -> None:
@@ -115,23 +116,23 @@ class Holds(KeepableRecord):
 
 
 _forks: Final = [os.getpid()]
-"""The process that has imported this module, and each that was forked from there to here."""
+"""The ids of the process that imported this module and of its forked descendants, down to this one."""
 
 
 def generation() -> int:
-    """The place of this process in that line."""
+    """A number that grows by one in each forked child."""
     return len(_forks)
 
 
 def is_inherited(born: int) -> bool:
-    """Whether what was made in that generation came here by a fork. The hooks of others may ask before ours has run:
-    those of `logging` do.
+    """Whether an object made in that generation was inherited through a fork. Other fork hooks, such as those of
+    `logging`, may ask before ours has run.
     """
     return born != generation() or os.getpid() != _forks[-1]
 
 
 _forking: Final = threading.local()
-"""`call`: the frame that has called `fork` last in this thread, and where in it that is."""
+"""`call`: the frame and offset of this thread's latest call of `fork`."""
 
 
 def _note_fork() -> None:
@@ -141,11 +142,11 @@ def _note_fork() -> None:
 
 
 def _place(frame: FrameType) -> tuple[int, CodeType, int]:
-    return id(frame), frame.f_code, frame.f_lasti  # by itself the address may be that of a later frame
+    return id(frame), frame.f_code, frame.f_lasti  # the id alone may be reused by a later frame
 
 
 def is_in_fork() -> bool:
-    """Whether this thread is a hook of that fork, which has not returned yet."""
+    """Whether this thread runs a fork hook: its call of `fork` has not returned yet."""
     frame, call = sys._getframe().f_back, getattr(_forking, "call", None)  # noqa: SLF001 - as above
     while frame is not None and _place(frame) != call:
         frame = frame.f_back

@@ -176,9 +176,7 @@ class Kept(KeepProtocol):
         return True
 
     def leave(self, turn: Turn) -> bool:
-        """As `release`, for a turn from `holder`. False: the hold has passed to the group and must be
-        released there.
-        """
+        """As `release`, for a turn from `holder`. False: the hold has passed to the group, and is released there."""
         if self.clock() >= self._trusted_until:
             self._renew()
         has_left = self.step_out(turn)
@@ -225,12 +223,12 @@ class Kept(KeepProtocol):
                 turn[1].release()
         self._wake_front()
 
-    # --- the service thread, which alone sets `record.local`
+    # --- the service thread, which alone sets `record.kept`
 
     def _begin(self) -> bool:
-        if self._record.local is None:
-            self._record.local = self
-        return self._record.local is self
+        if self._record.kept is None:
+            self._record.kept = self
+        return self._record.kept is self
 
     def _open(self) -> None:
         self.step_out(_OPENING)
@@ -238,8 +236,8 @@ class Kept(KeepProtocol):
     def _end(self, *, idle: bool) -> None:
         record = self._record
         self._pin = None
-        if record.local is self:
-            record.local = None
+        if record.kept is self:
+            record.kept = None
         record.uses_left = record.uses_needed = USES if idle else min(2 * record.uses_needed, USES_MAX)
         record.counted_since = self.clock()
 
@@ -293,55 +291,55 @@ class Keepable(WithBlock, Proxy):
         """Asks the group. `timeout`: as a Lock's. `begun`: as for `Client.call`."""
         raise NotImplementedError
 
-    def _undo_turn(self, local: Kept, turn: Turn) -> None:
+    def _undo_turn(self, kept: Kept, turn: Turn) -> None:
         """Releases a turn that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
     def _for_log(self) -> object:
         return self._proxy_target
 
-    def _join(self, local: Kept) -> bool:
+    def _join(self, kept: Kept) -> bool:
         """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy
         adopts the keeper's attachment, since after a `delete` its own would release old holds into a new object.
         """
         target = self._proxy_target
-        if target.kind != local.target.kind or target.arguments != local.target.arguments:
+        if target.kind != kept.target.kind or target.arguments != kept.target.arguments:
             return False
-        if (pin := local.pin_for(target)) is not None:
+        if (pin := kept.pin_for(target)) is not None:
             self._proxy_target, self._proxy_pin = pin.target, pin
         return True
 
-    def _acquire_local(self, local: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+    def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
-        if self._proxy_target is not local.target and not self._join(local):
+        if self._proxy_target is not kept.target and not self._join(kept):
             return self._ask_to_acquire(blocking, timeout)
         turn = (thread, _thread.allocate_lock(), outer)
-        since = local.clock() if timeout > 0 else 0.0
+        since = kept.clock() if timeout > 0 else 0.0
         try:
-            granted = local.enter(turn, blocking, timeout)
+            granted = kept.enter(turn, blocking, timeout)
             if granted is not None:
                 return granted
             if outer:
-                local.step_out(turn)
+                kept.step_out(turn)
                 return self.acquire(blocking, timeout)
             if timeout > 0:
-                timeout = max(timeout - (local.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._ask_to_acquire(blocking, timeout, functools.partial(local.step_out, turn))
+                timeout = max(timeout - (kept.clock() - since), 1e-6)  # 0 would be a call of another policy
+            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.step_out, turn))
         except BaseException:
-            is_held = local.hands_over(turn)
-            local.step_out(turn)
+            is_held = kept.hands_over(turn)
+            kept.step_out(turn)
             if is_held:
-                self._undo_turn(local, turn)
+                self._undo_turn(kept, turn)
             raise
 
-    def _release_local(self, local: Kept, thread: int) -> bool:
+    def _release_kept(self, kept: Kept, thread: int) -> bool:
         """Releases through the line. False: the thread holds nothing there."""
-        turn = local.holder(thread)
-        if turn is None or (self._proxy_target is not local.target and not self._join(local)):
+        turn = kept.holder(thread)
+        if turn is None or (self._proxy_target is not kept.target and not self._join(kept)):
             return False
         try:
-            return local.leave(turn)
+            return kept.leave(turn)
         except BaseException:
-            if local.hands_over(turn):
-                self._give_back()
+            if kept.hands_over(turn):
+                self._release_quietly()
             raise

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 __all__ = ["Pin", "delete", "travelling"]
 
 travelling: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
-"""Private objects on their way to another process."""
+"""Private objects that were pickled or forked, and that another process may be about to attach."""
 
 
 class Pin:
@@ -40,7 +40,7 @@ class Pin:
 
     def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
         if is_ending():
-            return  # The group lets go of everything with the process, and this module may have no names any more.
+            return  # the end of the session detaches everything, and this module's globals may be gone
         _let_go(self.target, weakref.ref(self) if is_collecting() else None)
 
 

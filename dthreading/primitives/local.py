@@ -33,7 +33,7 @@ __all__ = [
     "Local",
     "busy",
     "forget",
-    "has_complaint",
+    "has_warning",
     "local_objects",
     "moving",
     "moving_twin",
@@ -53,21 +53,19 @@ forget: Final = local_objects.discard
 moving: Final[dict[int, Proxy]] = {}
 """The twins of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
 
-_TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_born")
+_TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_generation")
 """The attributes that tie a proxy to its object in the group."""
 
 
 def moving_twin(proxy: Local) -> Proxy | None:
-    """The proxy's twin, if it is moving. Ignores an entry that an interrupt left for an earlier object with the same
-    id.
-    """
+    """The proxy's twin, if it is moving. Ignores an entry left by an interrupt for an earlier object with that id."""
     twin = moving.get(id(proxy))
     return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
 
 
-def has_complaint(proxy: Proxy) -> bool:
+def has_warning(proxy: Proxy) -> bool:
     """Whether a PrivateNameWarning is still due at the proxy's first use."""
-    return proxy._local_site is None and proxy._proxy_named.complaint is not None
+    return proxy._local_site is None and proxy._proxy_named.warning is not None
 
 
 class Local(Proxy, metaclass=LocalClass):
@@ -135,9 +133,9 @@ class Local(Proxy, metaclass=LocalClass):
     def _local_make_target(self) -> None:
         """Gives the object the name and target that it will have when it is shared."""
         if not hasattr(self, "_proxy_target"):
-            self._local_shared._proxy_be(self, self._local_name(), self._local_arguments())
+            self._local_shared._proxy_set_name(self, self._local_name(), self._local_arguments())
 
-    def _proxy_text(self) -> str:
+    def _proxy_get_name(self) -> str:
         if not hasattr(self, "_proxy_target"):
             with sharing:
                 if isinstance(self, Local):  # else it has just moved
@@ -154,7 +152,7 @@ class Local(Proxy, metaclass=LocalClass):
 
     def _local_twin(self) -> Any:
         """Makes the proxy of the twin, which only the caller knows so far."""
-        twin = self._local_shared._proxy_called(self._local_name(), self._local_arguments())
+        twin = self._local_shared._proxy_with_name(self._local_name(), self._local_arguments())
         twin._proxy_revived(self._proxy_state())
         return twin
 

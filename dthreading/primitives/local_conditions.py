@@ -28,12 +28,12 @@ from dthreading.errors import DThreadingError
 from dthreading.primitives.conditions import Condition
 from dthreading.primitives.holds import Hold
 from dthreading.primitives.interpreter import Forwarded, exhaust, in_one_step
-from dthreading.primitives.local import Local, has_complaint, share, sharing
+from dthreading.primitives.local import Local, has_warning, share, sharing
 from dthreading.primitives.local_locks import LocalLock, LocalOwnable, LocalRLock, is_local
 from dthreading.primitives.local_monitor import BUSY_S, attach
 from dthreading.primitives.locks import Lock, RLock
 from dthreading.primitives.proxy import timeout_in_seconds
-from dthreading.primitives.with_statement import STRIKES_MAX
+from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import READ, RESTORE, TRY_ACQUIRE, WAIT_CONDITION
 from dthreading.wire.messages import Lifetime
 
@@ -91,9 +91,9 @@ class LocalCondition(Condition, Local, shared=Condition):
 
     def wait(self, timeout: float | None = None) -> bool:
         waiter = Waiter(timeout_in_seconds(timeout))
-        if has_complaint(self):
-            self._proxy_complain()
-        for _ in range(STRIKES_MAX):
+        if has_warning(self):
+            self._proxy_warn()
+        for _ in range(INTERRUPTS_MAX):
             try:
                 return _wait(self, waiter)
             except DThreadingError:
@@ -107,8 +107,8 @@ class LocalCondition(Condition, Local, shared=Condition):
         raise waiter.interrupts[0]
 
     def _notify(self, n: int) -> None:
-        if has_complaint(self):
-            self._proxy_complain()
+        if has_warning(self):
+            self._proxy_warn()
         lock, line = self._lock, self._local
         lock_group = lock._local
         # The order matters: if the lock is still local after the line was seen empty, nobody waits in the group.

@@ -27,7 +27,7 @@ from dthreading.connection.thread_ids import token_of, token_of_anybody
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
 from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
-from dthreading.primitives.local import Local, forget, has_complaint, local_objects, share, share_timeout_s, sharing
+from dthreading.primitives.local import Local, forget, has_warning, local_objects, share, share_timeout_s, sharing
 from dthreading.primitives.locks import Lock, Ownable, RLock
 from dthreading.session.calls import ACQUIRE, RELEASE, RESTORE
 
@@ -36,19 +36,17 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalLock", "LocalOwnable", "LocalRLock", "is_local"]
 
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 """A local waiter checks after this long whether the lock has moved, and doubles the interval each time. Nothing wakes
 it if the lock was shared while held, and is then released in the group.
 """
 
-LOOK_S_MAX: Final = 1.0
+POLL_S_MAX: Final = 1.0
 """The longest such interval."""
 
 ATTEMPTS: Final = 3
 TURN_S: Final = 0.02
-"""At every ATTEMPTS-th attempt a move waits this long to acquire the lock itself, since it may change
-hands constantly.
-"""
+"""Every ATTEMPTS-th attempt of a move waits this long to acquire the lock, which may change hands constantly."""
 
 _AT_ONCE: Final = itertools.repeat(False)
 _NOT_YET: Final[Iterator[bool]] = iter(())
@@ -151,7 +149,7 @@ class LocalOwnable(Local, Ownable):
         """
         if not is_local(self):
             return True
-        self._proxy_born = generation()
+        self._proxy_generation = generation()
         self._local_seed(seed)
         _point_exits(self, functools.partial(_leave_by, reference))
         return _close_free(self)
@@ -169,7 +167,7 @@ class LocalOwnable(Local, Ownable):
     def _at_fork_reinit(self) -> None:
         if is_local(self):
             self._local_lock._at_fork_reinit()
-        elif is_inherited(self._proxy_born):
+        elif is_inherited(self._proxy_generation):
             # The fork left the lock to its first user, but this child wants one of its own.
             self._local_lock._at_fork_reinit()
             _reopen(self)
@@ -186,16 +184,16 @@ def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, tak
         if lock._local_taker is _NOT_YET:
             _begin(lock)
         until = monotonic() + timeout if blocking and timeout >= 0 else None
-        left, look = timeout, LOOK_S
+        left, poll_s = timeout, POLL_S
         while not taken and is_local(lock):
-            most = min(look, left) if until is not None else look if blocking else -1
+            most = min(poll_s, left) if until is not None else poll_s if blocking else -1
             for taken in map(lock._local_lock.acquire, (blocking,), (most,)):
                 break
             if not taken and until is not None:
                 left = max(0.0, until - monotonic())
             if not taken and (not blocking or left == 0) and is_local(lock):
                 return False
-            look = min(2 * look, LOOK_S_MAX)
+            poll_s = min(2 * poll_s, POLL_S_MAX)
         if taken and not is_local(lock):
             taken = _is_handed_over(lock)
         if taken:
@@ -209,8 +207,8 @@ def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, tak
 
 def _begin(lock: LocalOwnable) -> None:
     """Prepares the first use, and issues the pending warning, if any."""
-    if has_complaint(lock):
-        lock._proxy_complain()
+    if has_warning(lock):
+        lock._proxy_warn()
     lock._local_taker = map(lock._local_lock.acquire, _AT_ONCE)
 
 

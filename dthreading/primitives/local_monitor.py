@@ -29,7 +29,7 @@ from dthreading.primitives.interpreter import Forwarded
 from dthreading.primitives.local import (
     Local,
     forget,
-    has_complaint,
+    has_warning,
     local_objects,
     moving,
     moving_twin,
@@ -49,7 +49,8 @@ __all__ = ["Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 BUSY_S: Final = 5.0
 """No call holds an object's mutex for longer than this, however busy the machine is."""
 
-LOOK_S: Final = 1e-4
+POLL_S: Final = 1e-4
+"""How often a move checks whether that mutex is free."""
 
 
 class Sleeper:
@@ -205,7 +206,7 @@ class Monitored(Local):
     def _local_open(self, local: Any) -> None:
         """Installs the local state; the last step of the constructor."""
         self._local = local
-        if has_complaint(self):
+        if has_warning(self):
             self._local_close()  # so that the first use takes the slow path, which warns
         local_objects.add(weakref.ref(self, forget))
 
@@ -248,7 +249,7 @@ class Monitored(Local):
             monitor.open()
 
     def _local_move(self) -> None:
-        if has_complaint(self):
+        if has_warning(self):
             self._local_first_use()
         try:
             twin = self._local_twin()
@@ -266,7 +267,7 @@ class Monitored(Local):
         finally:
             moving.pop(id(self), None)
 
-    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - of a lock
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
         """An object in its initial state has nothing to send; the fork attaches it together with all others."""
         self._local_make_target()
         if not self._local_close(if_new=True):
@@ -278,7 +279,7 @@ class Monitored(Local):
     def _local_first_use(self) -> None:
         """Reopens the monitors at the first use, and issues the pending warning."""
         self._local_reopen()
-        self._proxy_complain()
+        self._proxy_warn()
 
 
 def _wait_for_others(lock: Any) -> None:
@@ -289,7 +290,7 @@ def _wait_for_others(lock: Any) -> None:
     while isinstance(lock, _thread.LockType) and lock.locked():
         if monotonic() > until:
             raise RuntimeError("it cannot be shared in the middle of one of its own calls")
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
 def attach(twin: Any) -> None:
@@ -303,7 +304,7 @@ def moved_to(proxy: Any) -> Any:
         return proxy
     with sharing:
         if isinstance(proxy, Monitored):
-            if has_complaint(proxy):
+            if has_warning(proxy):
                 proxy._local_first_use()
             elif moving_twin(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
                 return _InTheGroup(proxy)

@@ -20,7 +20,7 @@ from dthreading.connection import runtime
 from dthreading.errors import ShutDown
 from dthreading.primitives import queue_items
 from dthreading.primitives.local_monitor import Monitor, Monitored, Moved, moved_to
-from dthreading.primitives.sizes import places
+from dthreading.primitives.sizes import as_maxsize
 from dthreading.session.calls import CHANGE, PUT_NOWAIT
 from dthreading.wire.values import encode_item
 
@@ -198,7 +198,7 @@ class MonitoredQueue(Monitored):
         local = self._local
         try:
             with local.all_tasks_done:
-                local.maxsize = places(value)
+                local.maxsize = as_maxsize(value)
                 local.not_full.notify_all()
             return
         except Moved:

@@ -22,7 +22,7 @@ from dthreading.primitives.naming import name_given, private_site
 from dthreading.primitives.positional_name import not_taken
 from dthreading.primitives.process_records import record_of
 from dthreading.primitives.proxy import FOR_EVER_S, local_class_of
-from dthreading.primitives.with_statement import STRIKES_MAX
+from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER
 from dthreading.wire.messages import Lifetime
 
@@ -35,7 +35,7 @@ __all__ = ["Lock", "Ownable", "RLock"]
 
 
 class Ownable(Keepable):
-    """What Lock and RLock share, and what a Condition needs of either."""
+    """The base of Lock and RLock, with what a Condition needs of either."""
 
     __slots__ = (
         "_local_closing",
@@ -43,32 +43,32 @@ class Ownable(Keepable):
         "_local_lock",
         "_local_release",
         "_local_taker",
-        "_proxy_born",
+        "_proxy_generation",
         "_proxy_holds",
     )
 
     _proxy_probe: ClassVar[tuple[str, tuple[Any, ...]]] = ("locked", ())
     _proxy_holds: Holds
-    _proxy_born: int
-    """In which generation of forked processes it was made."""
+    _proxy_generation: int
+    """The `generation` of the process that made it."""
 
     # While it is local (`local_locks`):
     _local_lock: Any
-    """The interpreter's."""
+    """The interpreter's own lock."""
     _local_taker: Iterator[bool]
-    """Its next value is whether the local lock could be taken at once: one step from the try to the answer."""
+    """Each value is the result of one non-blocking acquire: see `interpreter` for why it is an iterator."""
     _local_exit: Any
     _local_release: Any
-    """The ways out."""
+    """The `Exit` objects behind `__exit__` and `release`."""
     _local_closing: Any
-    """None until somebody begins to move it."""
+    """The latest `Closing`; None until a move begins."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:
             raise not_taken(self, misplaced[0])
-        # What `_proxy_init` does, a call earlier: there are many locks.
+        # The common cases of `_proxy_init`, inlined: programs make many locks.
         if name is not None:
-            self._proxy_be(name_given(self, name, alone=type(self) in local_class_of), ())
+            self._proxy_set_name(name_given(self, name, alone=type(self) in local_class_of), ())
             return
         local = local_class_of.get(type(self))
         site = private_site(1, self._proxy_kind) if local is not None else None
@@ -80,32 +80,32 @@ class Ownable(Keepable):
         self._local_site = site
         self._local_begin()
 
-    def _proxy_be(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
-        Keepable._proxy_be(self, named, arguments)  # noqa: SLF001 - not by `super`, which takes longer
-        self._proxy_born = generation()
+    def _proxy_set_name(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
+        Keepable._proxy_set_name(self, named, arguments)  # noqa: SLF001 - not by `super`, which takes longer
+        self._proxy_generation = generation()
 
-    def _proxy_on_record(self) -> None:
+    def _proxy_find_record(self) -> None:
         self._proxy_holds = record_of(Holds, self._proxy_target)
 
     def _proxy_revived(self, state: dict[str, Any]) -> None:
         super()._proxy_revived(state)
-        self._proxy_born = generation()
+        self._proxy_generation = generation()
 
     # --- what the user calls
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Take it, as `threading` does: True once it is yours; False when it may not, or no longer, wait."""
+        """Acquire the lock, as in `threading`. Returns False if it could not be had at once, or in time."""
         raise NotImplementedError
 
     def release(self) -> None:
-        """Give it back."""
+        """Release the lock."""
         raise NotImplementedError
 
     def locked(self) -> bool:
         """Whether anybody holds it, in any process. A round trip to the group, unless this process keeps it."""
-        if self._proxy_settled and (local := self._proxy_holds.local) is not None and local.fence:
-            is_held = local.holder(ANYBODY) is not None
-            if local.is_open():
+        if self._proxy_settled and (kept := self._proxy_holds.kept) is not None and kept.fence:
+            is_held = kept.holder(ANYBODY) is not None
+            if kept.is_open():
                 return is_held
         return bool(self._ask("locked", (), READ).value)
 
@@ -139,15 +139,14 @@ class Ownable(Keepable):
                 f" {hold.fence} with it; somebody else may hold it now"
             )
 
-    def _undo_turn(self, local: Kept, turn: Turn) -> None:
-        if (hold := self._proxy_holds.of(turn[0])) is not None and hold.fence == local.fence:
-            self._give_back()
+    def _undo_turn(self, kept: Kept, turn: Turn) -> None:
+        if (hold := self._proxy_holds.of(turn[0])) is not None and hold.fence == kept.fence:
+            self._release_quietly()
 
     def _ask_to_acquire(
         self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None, *, within: int = 0
     ) -> bool:
-        """`within`: the session in which this thread holds it already."""
-        # The arguments were checked: by the interpreter's own lock, so its errors are those of the running version.
+        """`within`: the session in which this thread already holds it."""
         thread = runtime.thread_token()
         if not blocking or timeout == 0:
             arguments, policy, seconds = (False, thread), TRY_REENTER if within else TRY_ACQUIRE, None
@@ -160,7 +159,7 @@ class Ownable(Keepable):
             answer = self._ask("acquire", arguments, policy, seconds, within=within, begun=begun)
             if answer.value is False:
                 return False
-            hold = self._hold_in(answer)
+            hold = self._hold_from(answer)
             holds = self._proxy_holds
             holds.note(thread, hold)
             KeptLock.consider(holds, self._proxy_pin)
@@ -168,21 +167,23 @@ class Ownable(Keepable):
             return granted  # noqa: RET504 - see WithBlock.__enter__
         except BaseException:
             if answer is not None and answer.value is not False:
-                self._proxy_holds.note(thread, hold or self._hold_in(answer))
-                self._give_back()
+                self._proxy_holds.note(thread, hold or self._hold_from(answer))
+                self._release_quietly()
             raise
 
-    def _is_held_locally(self) -> bool:
+    def _holds_kept(self) -> bool:
         """Whether this process keeps it, and this thread holds it."""
-        local = self._proxy_holds.local if self._proxy_settled else None
-        return local is not None and local.holder(runtime.thread_token()) is not None and local.is_open()
+        kept = self._proxy_holds.kept if self._proxy_settled else None
+        return kept is not None and kept.holder(runtime.thread_token()) is not None and kept.is_open()
 
     def _is_left_to_parent(self) -> bool:
-        """Nothing of it is on record here. A forked child that ends comes to its parent's `finally: release()`, and to
-        the end of its `with`: to release would free what the parent holds, so that is LockLost. Only the hooks of the
-        fork itself need not hear so: whoever takes a lock around a fork releases it in both processes.
+        """For a release without a hold on record: whether to ignore it, because the hold is the parent's.
+
+        An exiting forked child reaches its parent's `finally: release()`, or the end of its `with`. That would free the
+        parent's hold, so it raises LockLost; except in a fork hook, since a lock that is acquired around a fork is
+        released in both processes.
         """
-        if self._proxy_settled and self._proxy_holds.unwound:
+        if self._proxy_settled and self._proxy_holds.forker_held:
             if is_in_fork():
                 return True
             raise LockLost(
@@ -191,40 +192,40 @@ class Ownable(Keepable):
             )
         return False
 
-    def _hold_in(self, answer: Answer) -> Hold:
-        """What the answer to an acquire gave."""
+    def _hold_from(self, answer: Answer) -> Hold:
+        """The hold that the answer to an acquire has granted."""
         raise NotImplementedError
 
     def _release_once(self, thread: int, hold: Hold) -> int:
-        """Asks the group to end that hold, or a level of it; the depth that is left."""
+        """Releases one level of that hold in the group. Returns the remaining depth."""
         raise NotImplementedError
 
     def _free(self) -> None:
-        """Release it, however deep its thread is in it."""
+        """Releases all levels."""
         self.release()
 
     def _finish_release(self, thread: int, hold: Hold) -> None:
-        """A release was interrupted on its way. The interrupt must arrive, and the lock must not stay held.
+        """Completes an interrupted release: the interrupt must reach the caller, and the lock must not stay held.
 
-        Whoever wants a program to end presses Ctrl-C again. So further interrupts wait, too, until the group has said
-        how things stand, but not for longer than a lease altogether: a group that is away could keep them for ever.
+        Users often press Ctrl-C again, so further interrupts are swallowed until the group has answered. That lasts one
+        lease at most, since the group may be unreachable.
         """
         until = 0.0
-        trouble: BaseException | None = None
-        for _ in range(STRIKES_MAX):
+        last_error: BaseException | None = None
+        for _ in range(INTERRUPTS_MAX):
             try:
                 until = until or monotonic() + runtime.client().settings.lease
                 if self._is_released(thread, hold):
                     return
                 self._release_once(thread, hold)
-            except BaseException as error:  # noqa: BLE001 - whatever strikes here, the first one is raised in the end
-                trouble = error
+            except BaseException as error:  # noqa: BLE001 - the caller raises the first interrupt
+                last_error = error
                 if isinstance(error, DThreadingError) or (until and monotonic() >= until):
                     break
-        logger.warning("%r may still be held after an interrupted release", self._proxy_target, exc_info=trouble)
+        logger.warning("%r may still be held after an interrupted release", self._proxy_target, exc_info=last_error)
 
     def _is_released(self, thread: int, hold: Hold) -> bool:
-        """Whether the release of that hold has happened, by the group's word. Then the record says so as well."""
+        """Asks the group whether the release has happened, and if so updates the record."""
         held = self._ask("holder", (), READ).value
         if held is None or held[2] != hold.fence:
             self._proxy_holds.forget(hold)
@@ -235,21 +236,20 @@ class Ownable(Keepable):
         return True
 
     def _at_fork_reinit(self) -> None:
-        """The lock shall be free, and this process's own: what the standard library's forked children ask for.
+        """Makes the lock free and this process's own, as the standard library does in forked children.
 
-        A private lock becomes another one in the child, which the parent does not know. One with a name means the same
-        everywhere, so it stays what it is: the child holds nothing of it, and the parent's hold is the parent's.
-        Anywhere else, what this process holds is given back.
+        In a child, a private lock becomes a new one, unknown to the parent. A named lock stays the same, and its hold
+        stays with the parent. In the process that made the lock, the hold is released.
         """
-        if is_inherited(self._proxy_born):
+        if is_inherited(self._proxy_generation):
             if self._proxy_target.lifetime == Lifetime.PRIVATE:
-                self._proxy_be(naming.Name(naming.mint("forked"), Lifetime.PRIVATE), ())
+                self._proxy_set_name(naming.private_name("forked"), ())
         elif self._proxy_settled and self._proxy_holds.of_anybody(runtime.thread_token()) is not None:
-            self._give_back(self._free)
+            self._release_quietly(self._free)
             self._proxy_holds.forget_all()
 
 
-# Python names it to whoever gives it a wrong argument, and nobody knows an Ownable.
+# Python's errors for wrong arguments show this name, and users know no Ownable.
 Ownable.__init__.__qualname__ = "Lock.__init__"
 
 
@@ -268,28 +268,28 @@ class Lock(Ownable):
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
-            _thread.allocate_lock().acquire(blocking, timeout)
+            _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
         if not self._proxy_settled:
-            self._proxy_settle()  # the process may keep it by another proxy
-        if self._proxy_holds.local is not None:
+            self._proxy_settle()  # the process may keep it through another proxy
+        if self._proxy_holds.kept is not None:
             thread = runtime.thread_token()
-            if (local := self._proxy_holds.local_for(thread)) is not None:
-                return self._acquire_local(local, thread, 0, blocking, timeout)
+            if (kept := self._proxy_holds.kept_for(thread)) is not None:
+                return self._acquire_kept(kept, thread, 0, blocking, timeout)
         return self._ask_to_acquire(blocking, timeout)
 
     def release(self) -> None:
-        """Free the lock; any thread of any process may.
+        """Release the lock; any thread of any process may.
 
         Raises:
             RuntimeError: it is not locked.
-            LockLost: our lease ended while we held it; or another process released it, and it was acquired again.
-                Nothing was released: whoever holds it now keeps it. Or it is our parent's, who forked us under it.
+            LockLost: our lease ended while we held it; or another process released it, and it was acquired again; or
+                the hold belongs to the process that forked this one. Nothing was released.
 
         """
         hold = None
         if self._proxy_settled:
             thread, holds = runtime.thread_token(), self._proxy_holds
-            if holds.local is not None and (local := holds.local_for(thread)) and self._release_local(local, ANYBODY):
+            if holds.kept is not None and (kept := holds.kept_for(thread)) and self._release_kept(kept, ANYBODY):
                 return
             hold = holds.of_anybody(thread)
         if hold is None:  # a lock used as a signal: somebody else has acquired it
@@ -317,22 +317,22 @@ class Lock(Ownable):
             self._finish_release(thread, hold)
             raise
 
-    def _struck(self, before: Hold | None) -> None:  # noqa: ARG002 - of an RLock
-        # What is on record is this `with`'s.
+    def _exit_interrupted(self, before: Hold | None) -> None:  # noqa: ARG002 - used by RLock
+        # Any hold on record belongs to this `with`.
         thread = runtime.thread_token()
         hold = self._proxy_holds.of(thread) if self._proxy_settled else None
         if hold is not None:
             self._finish_release(thread, hold)
 
-    def _release_once(self, thread: int, hold: Hold) -> int:  # noqa: ARG002 - of an RLock
+    def _release_once(self, thread: int, hold: Hold) -> int:  # noqa: ARG002 - used by RLock
         self._ask("release", (hold.fence,), RELEASE)
         return 0
 
-    def _hold_in(self, answer: Answer) -> Hold:
+    def _hold_from(self, answer: Answer) -> Hold:
         return Hold(answer.value, answer.session, 1)
 
     def _is_locked_by_thread(self) -> bool:
-        return self.locked()  # to a Condition "owned" means locked by somebody, as in the standard library
+        return self.locked()  # for a Condition "owned" means locked by somebody, as in the standard library
 
     def __repr__(self) -> str:
         locked = self._peek("locked")
@@ -342,7 +342,7 @@ class Lock(Ownable):
 
 
 class RLock(Ownable):
-    """`threading.RLock` for all processes that use the group: the thread that has it may take it again.
+    """`threading.RLock` for all processes that use the group: its holder may acquire it again.
 
     Args:
         name: as for `Lock`.
@@ -357,19 +357,19 @@ class RLock(Ownable):
         if blocking is not True or timeout != -1:
             _thread.RLock().acquire(blocking, timeout)
         if not self._proxy_settled:
-            self._proxy_settle()  # this thread may have it by another proxy
-        if self._proxy_holds.local is not None:
+            self._proxy_settle()  # this thread may hold it through another proxy
+        if self._proxy_holds.kept is not None:
             thread = runtime.thread_token()
-            if (local := self._proxy_holds.local_for(thread)) is not None:
-                if (turn := local.holder(thread)) is not None:
-                    return self._acquire_local(local, thread, turn[2] + 1, blocking, timeout)
-                if not local.is_closed:
-                    return self._acquire_local(local, thread, 0, blocking, timeout)
+            if (kept := self._proxy_holds.kept_for(thread)) is not None:
+                if (turn := kept.holder(thread)) is not None:
+                    return self._acquire_kept(kept, thread, turn[2] + 1, blocking, timeout)
+                if not kept.is_closed:
+                    return self._acquire_kept(kept, thread, 0, blocking, timeout)
         hold = self._own_hold()
         if hold is None or (hold.left >= hold.depth and not self._is_owned()):
             return self._ask_to_acquire(blocking, timeout)
-        self._check_valid(hold)  # deeper into a lock that was lost: no
-        if hold.left:  # by the group's word alone this is one level or two
+        self._check_valid(hold)  # a lost lock cannot be re-entered
+        if hold.left:  # only the group knows whether the unanswered release has happened
             return self._ask_to_acquire(blocking, timeout, within=hold.session)
         thread = runtime.thread_token()
         try:
@@ -381,17 +381,17 @@ class RLock(Ownable):
             raise
 
     def release(self) -> None:
-        """Go one level up, and free the lock at the last.
+        """Release one level of recursion; the last one frees the lock.
 
         Raises:
             RuntimeError: this thread does not hold it.
-            LockLost: our lease ended while we held it, or we were forked under it: it is our parent's.
+            LockLost: our lease ended while we held it, or the hold belongs to the process that forked this one.
 
         """
         if not self._proxy_settled:
             self._proxy_settle()  # as in `acquire`
-        local = self._proxy_holds.local
-        if local is not None and self._release_local(local, runtime.thread_token()):
+        kept = self._proxy_holds.kept
+        if kept is not None and self._release_kept(kept, runtime.thread_token()):
             return
         hold = self._own_hold()
         if hold is None:
@@ -404,33 +404,33 @@ class RLock(Ownable):
             return
         try:
             self._check_valid(hold)
-            # Before the answer is here, a signal handler may acquire in this thread: that is for the group to decide.
+            # A signal handler may acquire before the answer comes. `left` sends that acquire to the group.
             self._proxy_holds.note(thread, hold._replace(left=hold.left + 1))
-            self._rise(thread, hold, self._release_once(thread, hold))
+            self._set_depth(thread, hold, self._release_once(thread, hold))
         except LockLost:
-            self._rise(thread, hold, hold.depth - 1)
+            self._set_depth(thread, hold, hold.depth - 1)
             raise
         except (DThreadingError, RecursionError):
             raise
         except RuntimeError:
             self._proxy_holds.forget(hold)  # it was taken away by force
             raise
-        except BaseException:  # as a Lock's
+        except BaseException:  # as in Lock.release
             self._finish_release(thread, hold)
             raise
 
-    def _check_entered(self) -> Hold | Turn | None:
+    def _before_exit(self) -> Hold | Turn | None:
         return self._own_turn() or self._own_hold()
 
-    def _struck(self, before: Hold | Turn | None) -> None:
-        # What is on record may be an outer `with`'s by now.
+    def _exit_interrupted(self, before: Hold | Turn | None) -> None:
+        # By now the hold on record may be that of an outer `with`.
         hold = self._own_hold()
         if hold is None:
             return
         if before is not None and not isinstance(before, Hold):
             before = hold._replace(depth=1, left=0, inner=before[2])
         if before in {None, hold}:
-            self._give_back()
+            self._release_quietly()
 
     def _leave_inner(self, thread: int, hold: Hold) -> None:
         outer = hold._replace(inner=hold.inner - 1)
@@ -444,31 +444,31 @@ class RLock(Ownable):
     def _release_once(self, thread: int, hold: Hold) -> int:
         return int(self._ask("release", (hold.fence, thread), RELEASE).value)
 
-    def _rise(self, thread: int, hold: Hold, depth: int) -> None:
+    def _set_depth(self, thread: int, hold: Hold, depth: int) -> None:
         if depth > 0:
             self._proxy_holds.note(thread, hold._replace(depth=depth))
         else:
             self._proxy_holds.forget(hold)
 
     def _own_turn(self) -> Turn | None:
-        local = self._proxy_holds.local if self._proxy_settled else None
-        return None if local is None else local.holder(runtime.thread_token())
+        kept = self._proxy_holds.kept if self._proxy_settled else None
+        return None if kept is None else kept.holder(runtime.thread_token())
 
     def _own_hold(self) -> Hold | None:
         return self._proxy_holds.of(runtime.thread_token()) if self._proxy_settled else None
 
-    def _hold_in(self, answer: Answer) -> Hold:
+    def _hold_from(self, answer: Answer) -> Hold:
         fence, depth = answer.value
         hold = self._own_hold()
         if hold is None or hold.fence != fence:
             hold = Hold(fence, answer.session, 0)
-        # Whatever the group counts besides, our thread has left; or it is of an acquire that waits for its own answer.
+        # Any further levels that the group counts were left by this thread, or belong to an acquire still in flight.
         return hold._replace(depth=depth, left=max(0, depth - 1 - (hold.depth - hold.left)))
 
-    # --- what Condition, of the standard library as well, and concurrent.futures ask of an RLock
+    # --- private methods that Condition (also the standard library's) and concurrent.futures call
 
     def _is_owned(self) -> bool:
-        if self._is_held_locally():
+        if self._holds_kept():
             return True
         hold = self._own_hold()
         return hold is not None and runtime.client().holds_are_valid(hold.session)

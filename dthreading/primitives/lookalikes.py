@@ -21,7 +21,7 @@ from dthreading.projects import place_of
 from dthreading.wire.dotted_names import attributes, dotted_name, is_own
 from dthreading.wire.lazy_import import loading
 
-__all__ = ["Lookalike", "in_table", "look_at"]
+__all__ = ["Lookalike", "check", "in_table"]
 
 CALLS_MAX: Final = 6
 """How many frames above the constructor the table or module is looked for."""
@@ -52,7 +52,7 @@ class Lookalike(NamedTuple):
         return f"{kind}(name={self.name!r})"
 
 
-def look_at(frame: FrameType, kind: str) -> bool:
+def check(frame: FrameType, kind: str) -> bool:
     """Returns whether the private `kind` made in `frame` looks shared, and warns if another process has one like it."""
     found = in_table(frame) or _of_object(frame)
     if found is not None and _is_second(found):

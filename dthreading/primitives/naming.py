@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.config import NAMING_VARIABLE, Settings, is_naming_silent
 from dthreading.kinds import KINDS, Family, kinds_of
-from dthreading.primitives.complaints import Complaint, PrivateNameWarning, told
+from dthreading.primitives.complaints import NameWarning, PrivateNameWarning, warned_sites
 from dthreading.projects import Place, place_of, program
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -31,7 +31,17 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.module_names import module_name, run_in
 from dthreading.wire.project_root import is_installed
 
-__all__ = ["Name", "PrivateNameWarning", "Site", "check", "mint", "name_at", "name_for", "name_given", "private_site"]
+__all__ = [
+    "Name",
+    "PrivateNameWarning",
+    "Site",
+    "mint",
+    "name_at",
+    "name_for",
+    "name_given",
+    "private_name",
+    "private_site",
+]
 
 _PRIVATE_MARK: Final = "~"
 """Stands between the place where a private object was made, which is for people, and its unique part."""
@@ -45,7 +55,7 @@ class Name(NamedTuple):
 
     text: str
     lifetime: Lifetime
-    complaint: Complaint | None = None
+    warning: NameWarning | None = None
     """The warning that is still due for this private name: see `automatic_names`."""
     place: Place | None = None
     """Where the module is that makes the object."""
@@ -55,7 +65,7 @@ class Name(NamedTuple):
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
         attribute = f"{self.attribute}.lock" if self.attribute else ""
-        return self._replace(text=f"{self.text}.lock", complaint=None, attribute=attribute)
+        return self._replace(text=f"{self.text}.lock", warning=None, attribute=attribute)
 
     def settle(self, settings: Settings) -> tuple[str, str, int]:
         """The namespace and name under which the group knows the object, and its lifetime."""
@@ -97,16 +107,16 @@ _taken: set[str] = set()
 """The automatic names that this process has given out: the second evaluation of one place is another object."""
 
 
-LOOKS_MAX: Final = 3
+CHECKS_MAX: Final = 3
 """How many locks of one call site are checked by `lookalikes`. Few suffice: a module makes its own objects first."""
 
-PLACES_MAX: Final = 10_000
+SITES_MAX: Final = 10_000
 """The most call sites that are remembered: a program that keeps compiling code has an unbounded number."""
 
-_private: Final[dict[tuple[int, int], CodeType]] = {}
+_private_sites: Final[dict[tuple[int, int], CodeType]] = {}
 """Call sites that are known to make private objects. Their code is kept alive, so that its id is not reused."""
 
-_looks: Final[dict[tuple[int, int], int]] = {}
+_checks: Final[dict[tuple[int, int], int]] = {}
 
 _LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
 
@@ -123,30 +133,30 @@ def private_site(depth: int, kind: str) -> Site | None:
     if code.co_name == "__init__" and frame.f_globals.get("__name__") in _CONSTRUCTING:
         return private_site(depth + 2, kind)
     call = frame.f_lasti
-    place = id(code), call
-    if not is_naming_silent() and place not in told and os.environ.get(NAMING_VARIABLE) != "auto":
+    site = id(code), call
+    if not is_naming_silent() and site not in warned_sites and os.environ.get(NAMING_VARIABLE) != "auto":
         return None
-    if place not in _private:
+    if site not in _private_sites:
         if not code.co_flags & _CO_OPTIMIZED:
             return None
-        _look_at(frame, kind)
+        _note_private_site(frame, kind)
     return frame.f_globals, code, call, ""
 
 
-def _look_at(frame: FrameType, kind: str) -> None:
+def _note_private_site(frame: FrameType, kind: str) -> None:
     """Notes that this call site always makes private objects, and checks its first few locks with `lookalikes`."""
-    code, place = frame.f_code, (id(frame.f_code), frame.f_lasti)
-    if len(_private) + len(_looks) > PLACES_MAX:
-        _forget_places()
-    looks = _looks[place] = _looks.get(place, 0) + 1
+    code, site = frame.f_code, (id(frame.f_code), frame.f_lasti)
+    if len(_private_sites) + len(_checks) > SITES_MAX:
+        _forget_sites()
+    checks = _checks[site] = _checks.get(site, 0) + 1
     if kind not in _LOCKS or not is_naming_silent() or is_installed(code.co_filename):
-        looks = LOOKS_MAX
+        checks = CHECKS_MAX
     else:
         with contextlib.suppress(Exception):  # failing to give advice must not keep the lock from being made
-            looks = LOOKS_MAX if _lookalikes().look_at(frame, kind) else looks
-    if looks >= LOOKS_MAX:
-        _private[place] = code
-        _looks.pop(place, None)
+            checks = CHECKS_MAX if _lookalikes().check(frame, kind) else checks
+    if checks >= CHECKS_MAX:
+        _private_sites[site] = code
+        _checks.pop(site, None)
 
 
 def _lookalikes() -> Any:
@@ -162,14 +172,14 @@ def _advice_for_table(frame: FrameType, kind: str) -> str:
     return ""
 
 
-def _forget_places() -> None:
+def _forget_sites() -> None:
     """Also called in a forked child, which fills the inherited tables with locks of its own."""
-    _private.clear()
-    _looks.clear()
+    _private_sites.clear()
+    _checks.clear()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_places)
+    os.register_at_fork(after_in_child=_forget_sites)
 
 
 def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
@@ -190,12 +200,12 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
         frame = _calling_frame(instance)
     place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
     if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
-        given = check(given)
-    return _made(Name, (given, _NAMED, None, place, ""))
+        given = _checked(given)
+    return _new_tuple(Name, (given, _NAMED, None, place, ""))
 
 
 _NAMED: Final = Lifetime.NAMED
-_made: Final = tuple.__new__
+_new_tuple: Final = tuple.__new__
 """Makes a named tuple without the cost of its Python constructor."""
 
 
@@ -208,30 +218,31 @@ def name_for(instance: object, kind: str) -> Name:
 
     """
     frame = _calling_frame(instance)
-    place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
     if frame is None:
-        return Name(mint(kind), Lifetime.PRIVATE)
+        return private_name(kind)
+    place = place_of(frame.f_globals, frame.f_code.co_filename)
     with loading():
         from dthreading.primitives import automatic_names  # noqa: PLC0415 - brings `opcode`, and many name all their objects
-    if not hasattr(automatic_names, "complain"):  # its last line: this is a signal handler in the middle of that import
-        return Name(mint(kind), Lifetime.PRIVATE, None, place)
+    # The module's last name is missing if this is a signal handler in the middle of that import.
+    if not hasattr(automatic_names, "warn_of_private"):
+        return private_name(kind, place)
     named = None
-    if (id(frame.f_code), frame.f_lasti) not in _private:
+    if (id(frame.f_code), frame.f_lasti) not in _private_sites:
         if automatic_names.is_never_named(frame) or automatic_names.another_class_called(frame, instance):
-            _look_at(frame, kind)
+            _note_private_site(frame, kind)
         else:
             named = automatic_names.automatic_name(frame, frame.f_lasti)
     text = "" if named is None else ".".join(named)
     if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
         _taken.add(text)
         return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
-    complaint = automatic_names.complain(
+    warning = automatic_names.warn_of_private(
         frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
     )
-    return Name(mint(_spot(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, complaint, place)
+    return Name(mint(_spot(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, warning, place)
 
 
-def check(name: object) -> str:
+def _checked(name: object) -> str:
     """`name`, if it is a valid one.
 
     Raises:
@@ -248,6 +259,11 @@ def check(name: object) -> str:
     if not 0 < size <= NAME_BYTES_MAX:
         raise ValueError(f"name must have 1 to {NAME_BYTES_MAX} bytes in UTF-8, not {size}")
     return str.__str__(name)  # for a member of an Enum: its value, by which it compares
+
+
+def private_name(hint: str, place: Place | None = None) -> Name:
+    """A new private name. `hint` tells people what it is."""
+    return Name(mint(hint), Lifetime.PRIVATE, None, place)
 
 
 def mint(hint: str, unique: str = "") -> str:

@@ -157,7 +157,7 @@ class Taken(KeepableRecord):
         outliving.discard(self)
 
     @property
-    def unwound(self) -> bool:
+    def forker_held(self) -> bool:
         """Whether this process may reach its parent's `finally: release()`, because it was forked by a thread that had
         taken some. A child of `multiprocessing` never returns into that stack, so its releases are deliberate.
         """
@@ -167,7 +167,7 @@ class Taken(KeepableRecord):
         del forker  # the thread's own counts say more: see `_Own`
         self.stop_keeping()
         self._count_handed()
-        self._inherited = self.unwound or not self._counts.keys().isdisjoint(self._own.counts)
+        self._inherited = self.forker_held or not self._counts.keys().isdisjoint(self._own.counts)
         self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
         self._everybody.clear()
         self._everybody[thread_token()] = self._own.counts  # it has a new number by now
@@ -181,13 +181,13 @@ def _lessen(counts: dict[int, int], session: int, n: int) -> None:
 
 
 class Taking(Proxy):
-    """A proxy with such a record."""
+    """A proxy with a `Taken` record: a semaphore or a queue."""
 
     __slots__ = ("_proxy_taken",)
 
     _proxy_taken: Taken
 
-    def _proxy_on_record(self) -> None:
+    def _proxy_find_record(self) -> None:
         self._proxy_taken = record_of(Taken, self._proxy_target)
 
     def _proxy_giving(self, n: int) -> Giving:
@@ -229,9 +229,7 @@ _parents: Final[list[object]] = []
 
 
 def _parent_process() -> object:
-    """The parent of this process according to `multiprocessing`. It changes when a child of that package
-    starts work.
-    """
+    """The parent process according to `multiprocessing`. It changes when a child of that package starts work."""
     process = sys.modules.get("multiprocessing.process")
     return None if process is None else process.parent_process()
 

@@ -66,11 +66,11 @@ class Record:
 class KeepableRecord(Record):
     """The record of a lock or semaphore, which the process may keep: see `kept_locks`."""
 
-    __slots__ = ("counted_since", "local", "uses_left", "uses_needed")
+    __slots__ = ("counted_since", "kept", "uses_left", "uses_needed")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
-        self.local: Any = None
+        self.kept: Any = None
         """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes."""
         self.uses_needed, self.uses_left = USES, 1
         self.counted_since = float("-inf")
@@ -93,9 +93,9 @@ class KeepableRecord(Record):
         raise NotImplementedError
 
     def stop_keeping(self) -> None:
-        if (local := self.local) is not None:
-            local.close()
-        self.local, self.uses_left, self.counted_since = None, 1, float("-inf")
+        if (kept := self.kept) is not None:
+            kept.close()
+        self.kept, self.uses_left, self.counted_since = None, 1, float("-inf")
 
 
 R = TypeVar("R", bound=Record)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every primitive and queue is on the user's side: a proxy, which knows its name and asks the group.
+"""The base class of all primitives and queues: a proxy, which knows its object's name and calls the group.
 
-A proxy settles at its first use, not when it is made: until then its namespace is open (`configure()` may follow the
-import of the module that makes it), and a `Condition` may still give an unnamed lock a name.
+A proxy *settles* (resolves its namespace and name) at its first use, not when it is made. `configure()` may follow the
+import of the module that makes it, and a `Condition` may still give a name to an unnamed lock.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 __all__ = ["Proxy", "private", "timeout_in_seconds"]
 
 FOR_EVER_S = 10.0 * 365 * 24 * 3600
-"""A wait that is longer than this ends with its process; it is sent without a deadline, which no timer can overflow."""
+"""A longer timeout outlasts the process. It is treated as none, so that no timer overflows."""
 
 
 def timeout_in_seconds(timeout: float | None) -> float | None:
-    """The stdlib's `timeout=None` argument: None for ever, at least 0 otherwise.
+    """Normalizes the stdlib's `timeout=None` argument: None for ever, otherwise at least 0.
 
     Raises:
         OverflowError: above TIMEOUT_MAX, as in `threading`.
@@ -50,20 +50,21 @@ def timeout_in_seconds(timeout: float | None) -> float | None:
 _PRIVATE: Final = Lifetime.PRIVATE
 
 
-class _Shown:
-    """A read-only attribute that gives way when a program sets one of that name, as subclasses in the wild do."""
+class _NameAttribute:
+    """`proxy.name`. Unlike a property it lets an instance set its own `name`, as existing subclasses do."""
 
     def __get__(self, proxy: Proxy | None, owner: type[Proxy]) -> Any:
-        return self if proxy is None else proxy._proxy_text()
+        return self if proxy is None else proxy._proxy_get_name()
 
 
 local_class_of: Final[dict[type[Proxy], Any]] = {}
-"""Of each class whose private objects stay in this process until they are shared: the class that these have till then.
-An object of a class that is not here, one of the user's own for instance, is the group's from the start."""
+"""The class that private objects have until they are shared, by public class. Objects of other classes, such as users'
+subclasses, live in the group from the start.
+"""
 
 
 def _local_of(cls: type[Proxy]) -> Any:
-    """That class, unless somebody has replaced methods of the one that he knows, as tests do: it has others."""
+    """The local class. None if `cls` has none, or has patched methods, which the local class would hide."""
     local = local_class_of.get(cls)
     return local if local is not None and local._local_methods(cls) == local._local_replaces else None
 
@@ -82,16 +83,16 @@ class Proxy:
     )
 
     _proxy_kind: ClassVar[str]
-    """What the replicas call it."""
+    """The kind's name on the wire."""
     _proxy_probe: ClassVar[tuple[str, tuple[Any, ...]]]
     """The cheapest operation that changes nothing, with its arguments."""
 
     _local: Any
-    """What it is in this process, if not a lock."""
+    """The state of a local object; for a lock, its `LockGroup`, if it has conditions."""
     _local_site: naming.Site | None
-    """Where it was made, until it needs a name."""
+    """Where a local object was made, until it needs a name."""
     _local_shared: ClassVar[type[Any]]
-    """Of a class that has a local one, and of what its objects have while local: itself."""
+    """The public class; defined on each class that has a local one, and inherited by that."""
 
     _proxy_target: Target
     _proxy_named: naming.Name
@@ -105,19 +106,19 @@ class Proxy:
             """The name under which the group knows it."""
             ...
     else:
-        name = _Shown()
+        name = _NameAttribute()
 
     def _proxy_init(self, name: str | None, *arguments: Any, stays: bool = True) -> None:
-        """Names the object under construction, unless it stays in this process."""
+        """Names the object under construction; or makes it local, if it is private and `stays` allows that."""
         if name is not None:
-            self._proxy_be(naming.name_given(self, name, 1), arguments)
+            self._proxy_set_name(naming.name_given(self, name, 1), arguments)
             return
         local = _local_of(type(self)) if stays else None
         site = naming.private_site(2, self._proxy_kind) if local is not None else None
         if site is None:
             named = naming.name_for(self, type(self).__name__)
             if local is None or named.lifetime != Lifetime.PRIVATE:
-                self._proxy_be(named, arguments)
+                self._proxy_set_name(named, arguments)
                 return
             self._proxy_named = named
         assert local is not None
@@ -127,10 +128,10 @@ class Proxy:
         self._local_begin(*arguments)
 
     def _local_begin(self, *arguments: Any) -> None:
-        """Of a class that has a local one: what the object is in this process."""
+        """Implemented by local classes: makes the local state."""
         raise NotImplementedError
 
-    def _proxy_be(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
+    def _proxy_set_name(self, named: naming.Name, arguments: tuple[Any, ...]) -> None:
         self._proxy_settled = False
         self._proxy_named = named
         lifetime = named.lifetime
@@ -139,25 +140,25 @@ class Proxy:
         if lifetime == _PRIVATE:
             remember(self)
         elif named.attribute and self._proxy_kind.endswith("Queue"):
-            exit_warning.leaves_items()
+            exit_warning.note_unnamed_queue()
 
     def _proxy_settle(self) -> None:
-        """The first use. It may run in two threads at once; both do the same."""
-        self._proxy_complain()
+        """Called at the first use. Two threads may run it at once; both do the same."""
+        self._proxy_warn()
         target = self._proxy_target
         target.namespace, target.name, target.lifetime = self._proxy_named.settle(config.bind())
-        self._proxy_on_record()
-        self._proxy_settled = True  # last: another thread goes by it, and so does this one after an interrupt
+        self._proxy_find_record()
+        self._proxy_settled = True  # last: other threads rely on it, and so does this one after an interrupt
 
-    def _proxy_complain(self) -> None:
-        """Says what is to be said of its name, once."""
+    def _proxy_warn(self) -> None:
+        """Issues the pending PrivateNameWarning, once."""
         named = self._proxy_named
-        if named.complaint is not None:
-            self._proxy_named = named._replace(complaint=None)
-            named.complaint.utter()
+        if named.warning is not None:
+            self._proxy_named = named._replace(warning=None)
+            named.warning.issue()
 
-    def _proxy_on_record(self) -> None:
-        """Looks up what this process knows of the object: it goes by its name, and outlives this proxy."""
+    def _proxy_find_record(self) -> None:
+        """Looks up the process's record of the object, which all proxies of that name share."""
 
     def _proxy_point_to(self, target: Target) -> None:
         self._proxy_target = target
@@ -182,25 +183,25 @@ class Proxy:
         )
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
-        """Has the group make the object, if there is none yet."""
+        """Makes the group create the object, if it does not exist yet."""
         self._ask(*self._proxy_probe, policy, seconds)
 
     def _peek(self, operation: str) -> Any:
-        """What a read answers; None when it cannot be had, for `repr`, which must not fail."""
+        """The result of a read, or None if it fails: `repr` must not raise."""
         try:
             return self._ask(operation, (), READ).value
-        except Exception:  # noqa: BLE001 - whatever is wrong will be said to whoever uses the object
+        except Exception:  # noqa: BLE001 - the error comes again at the next use
             return None
 
-    def _proxy_text(self) -> str:
+    def _proxy_get_name(self) -> str:
         return self._proxy_target.name
 
     def _proxy_place(self) -> str:
         """The `at 0x... name='...'` of a `repr`."""
-        return f"at {id(self):#x} name={self._proxy_text()!r}"
+        return f"at {id(self):#x} name={self._proxy_get_name()!r}"
 
     def _proxy_repr(self, state: str) -> str:
-        """Of whatever is no lock."""
+        """The `repr` of everything but Lock, RLock and Condition."""
         cls = type(self)
         return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}: {state}>"
 
@@ -209,8 +210,8 @@ class Proxy:
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         target = self._proxy_target
         if not target.known:
-            # A private object exists once somebody has used it. It must before its name travels, since whoever finds
-            # it gone may not make it anew; and whether the group is the right one is asked of the group itself.
+            # A private object is created by its first use, which must precede the pickle: the receiver may not create
+            # it. The call also tells us the group's id.
             self._proxy_exist(READ, None)
             target = self._proxy_target
         if target.lifetime == Lifetime.PRIVATE:
@@ -221,45 +222,45 @@ class Proxy:
         return (_revive, (type(self), group, described, self._proxy_state()))
 
     def _proxy_state(self) -> dict[str, Any]:
-        """What the proxy itself knows besides, for its copies."""
+        """The proxy's own attributes, for copies and pickles."""
         return dict(getattr(self, "__dict__", {}))
 
     def _proxy_revived(self, state: dict[str, Any]) -> None:
-        """The inverse, on a proxy that ran no `__init__`."""
+        """Restores `_proxy_state` on a proxy whose `__init__` has not run."""
         if state:
             self.__dict__.update(state)
         if self._proxy_settled:
-            self._proxy_on_record()
+            self._proxy_find_record()
 
-    def _proxy_moved(self) -> None:
-        """It was unpickled, and lives in another namespace than its pickle says."""
+    def _proxy_relocated(self) -> None:
+        """Called after unpickling if the object now lives in another namespace than the pickle says."""
 
     @classmethod
-    def _proxy_called(cls, named: naming.Name, arguments: tuple[Any, ...] = ()) -> Self:
-        """One that gets its name from another: the lock of a Condition."""
+    def _proxy_with_name(cls, named: naming.Name, arguments: tuple[Any, ...] = ()) -> Self:
+        """Makes a proxy without running `__init__`, for a name that is derived from another object's."""
         proxy = cls.__new__(cls)
-        proxy._proxy_be(named, arguments)
+        proxy._proxy_set_name(named, arguments)
         proxy._proxy_revived({})
         return proxy
 
 
 private: Final[dict[int, weakref.ref[Proxy]]] = {}
-"""The private proxies of this process. A plain dictionary, since each operation of it is one step in C."""
+"""The private proxies of this process, by id. A plain dictionary, whose operations are atomic."""
 
 
 def remember(proxy: Proxy) -> None:
-    """A private proxy was made or unpickled."""
+    """Registers a private proxy that was made or unpickled."""
     number = id(proxy)
     private[number] = weakref.ref(proxy, functools.partial(_forget, private, number))
 
 
 def _forget(proxies: dict[int, weakref.ref[Proxy]], number: int, _: object) -> None:
-    """Uses no name of this module, which may have none any more when the interpreter ends."""
+    """Uses no globals, which may be gone when the interpreter shuts down."""
     proxies.pop(number, None)
 
 
 def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dict[str, Any]) -> Proxy:
-    """What a pickled proxy becomes in another process, or a copied one in this."""
+    """Unpickles or copies a proxy."""
     cluster, servers = group
     if servers and not config.is_configured():
         config.configure(servers=",".join(servers))
@@ -270,7 +271,7 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
     proxy._proxy_named = naming.Name(name, lifetime)
     proxy._proxy_point_to(target)
     client = runtime.client()
-    if descends(cluster, client.cluster):  # ours may have been restored since this process has last asked anything
+    if descends(cluster, client.cluster):  # our group may have been restored since this process's last call
         client.call(target, *cls._proxy_probe, READ)
     if (here := client.cluster) != cluster and not descends(here, cluster):
         raise WrongGroup(
@@ -284,10 +285,10 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
             legacy_pickles.stayed.add(target)
     proxy._proxy_revived(state)
     if target.namespace != namespace:
-        proxy._proxy_moved()
+        proxy._proxy_relocated()
     if not create:
         remember(proxy)
-        proxy._ask(*proxy._proxy_probe, READ)  # from here on it is kept for us, whoever else lets it go
+        proxy._ask(*proxy._proxy_probe, READ)  # attaches, so that the object outlives its other users
     return proxy
 
 

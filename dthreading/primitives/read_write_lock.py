@@ -17,7 +17,7 @@ from dthreading.primitives.holds import is_in_fork
 from dthreading.primitives.positional_name import not_taken
 from dthreading.primitives.process_records import Record, outliving, record_of
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.with_statement import STRIKES_MAX, WithBlock
+from dthreading.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
@@ -50,16 +50,14 @@ def without_last(levels: tuple[Level, ...], writes: bool) -> tuple[Level, tuple[
 class Levels(Record):
     """The levels of one lock in this process."""
 
-    __slots__ = ("by_thread", "unwound")
+    __slots__ = ("by_thread", "forker_held")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.by_thread: dict[int, tuple[Level, ...]] = {}
         """Outermost first. Each thread replaces its own, and no other."""
-        self.unwound = False
-        """Whether the thread that forked this process held the lock, so that this one may reach its
-        parent's release.
-        """
+        self.forker_held = False
+        """Whether the forking thread held the lock, so that this process may reach its parent's release."""
 
     def note(self, thread: int, levels: tuple[Level, ...]) -> None:
         """Replaces that thread's levels."""
@@ -80,7 +78,7 @@ class Levels(Record):
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:
-        self.unwound = self.unwound or forker in self.by_thread
+        self.forker_held = self.forker_held or forker in self.by_thread
         self.forget_all()
 
 
@@ -94,7 +92,7 @@ class Side(WithBlock):
         self._writes = writes
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Take it, as a Lock is taken: True once it is yours; False when it may not, or no longer, wait.
+        """Acquire this side, like a Lock. Returns False if it could not be had at once, or in time.
 
         Raises:
             RuntimeError: this is the writer, and the thread holds only the reader.
@@ -110,15 +108,15 @@ class Side(WithBlock):
             return granted  # noqa: RET504 - see WithBlock.__enter__
         except BaseException:
             if len(self._lock._levels()) > before:
-                self._give_back()
+                self._release_quietly()
             raise
 
     def release(self) -> None:
-        """Go one level up, and give it back at the last.
+        """Release one level of recursion; the last one frees this side.
 
         Raises:
             RuntimeError: this thread does not hold it.
-            LockLost: our lease ended while we held it, an operator took it, or we were forked under it.
+            LockLost: our lease ended while we held it, an operator took it, or the hold is the parent process's.
 
         """
         self._lock._release(self._writes)
@@ -139,12 +137,12 @@ class Side(WithBlock):
         """
         return self._lock._fence(self._writes)
 
-    def _check_entered(self) -> int:
+    def _before_exit(self) -> int:
         return len(self._lock._levels())
 
-    def _struck(self, before: int | None) -> None:
+    def _exit_interrupted(self, before: int | None) -> None:
         if before in {None, len(self._lock._levels())}:  # the release had not begun
-            self._give_back()
+            self._release_quietly()
 
     def _for_log(self) -> object:
         return self._lock.name
@@ -188,10 +186,10 @@ class ReadWriteLock(Proxy):
         """The side that keeps everybody else out."""
         return Side(self, writes=True)
 
-    def _proxy_on_record(self) -> None:
+    def _proxy_find_record(self) -> None:
         self._proxy_holds = record_of(Levels, self._proxy_target)
 
-    # --- what its sides ask
+    # --- called by its sides
 
     def _levels(self) -> tuple[Level, ...]:
         """The calling thread's levels."""
@@ -213,8 +211,8 @@ class ReadWriteLock(Proxy):
 
     def _release(self, writes: bool) -> None:
         levels, thread = self._levels(), runtime.thread_token()
-        if self._proxy_holds.unwound and not any(level.writes == writes for level in levels):
-            if is_in_fork():  # whoever takes a lock around a fork releases it in both processes
+        if self._proxy_holds.forker_held and not any(level.writes == writes for level in levels):
+            if is_in_fork():  # a lock that is acquired around a fork is released in both processes
                 return
             raise LockLost(f"{self._proxy_target}: this process was forked, and left the hold to its parent")
         level, rest = without_last(levels, writes)
@@ -234,7 +232,7 @@ class ReadWriteLock(Proxy):
         lease.
         """
         until = 0.0
-        for _ in range(STRIKES_MAX):
+        for _ in range(INTERRUPTS_MAX):
             try:
                 until = until or monotonic() + runtime.client().settings.lease
                 self._proxy_holds.note(thread, rest)
@@ -249,14 +247,14 @@ class ReadWriteLock(Proxy):
         logger.warning("%r may still be held after an interrupted release", self._proxy_target)
 
     def _state(self) -> tuple[int, int]:
-        """How many read, and how many write."""
+        """The numbers of readers and of writers."""
         readers, writers = self._ask("state", (), READ).value
         return readers, writers
 
     def _fence(self, writes: bool) -> int | None:
         return self._fence_of(runtime.thread_token(), writes)
 
-    # --- the same for a thread and for a task, each known by its number
+    # --- the same for a thread and for a task, each identified by its token
 
     def _levels_of(self, thread: int) -> tuple[Level, ...]:
         if not self._proxy_settled:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Semaphore, BoundedSemaphore, Event and Barrier: what threads signal to each other with, and nobody owns."""
+"""Semaphore, BoundedSemaphore, Event and Barrier: the primitives that have no owner."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from dthreading.primitives.kept_locks import Keepable, Kept, KeptSemaphore, Turn
 from dthreading.primitives.permits_and_tasks import PARENTS, Taking
 from dthreading.primitives.positional_name import named_by_keyword, not_taken
 from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import whole
-from dthreading.primitives.with_statement import STRIKES_MAX
+from dthreading.primitives.sizes import as_count
+from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import (
     ACQUIRE,
     CHANGE,
@@ -41,19 +41,19 @@ __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
 _NOT_YET = Answer(None, 0)
 _PRIVATE = Lifetime.PRIVATE
 
-_LEFT = (
+_LEFT_TO_PARENT = (
     "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
 )
 
 CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
-"""Barrier.abort and reset: they wait for the end of an action that runs."""
+"""The policy of Barrier.abort and reset, which wait for a running action to end."""
 
 
 class Semaphore(Taking, Keepable):
     """`threading.Semaphore` for all processes that use the group.
 
-    Permits that a process had when it died return, unless the semaphore counts things: once any process has released
-    more than it acquired, nothing returns by itself.
+    The permits of a process that dies are returned, unless the semaphore is a *counter*: once any process has released
+    more than it acquired, none is returned automatically.
 
     Args:
         value: how many permits there are at first.
@@ -65,29 +65,29 @@ class Semaphore(Taking, Keepable):
     _proxy_kind: ClassVar = "Semaphore"
     _proxy_probe = ("value", ())
     _acquired_in: int | None = None
-    """In which generation of forked processes a permit was taken last."""
+    """The `generation` of the process that last acquired a permit through this proxy."""
 
     @named_by_keyword
     def __init__(self, value: float = 1, *, name: str | None = None) -> None:
         if value < 0:
             raise ValueError("semaphore initial value must be >= 0")
-        self._proxy_init(name, whole(value))
+        self._proxy_init(name, as_count(value))
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Take a permit: True once there is one; False when it may not, or no longer, wait."""
+        """Acquire a permit. Returns False if none could be had at once, or in time."""
         if not blocking and timeout is not None:
             raise ValueError("can't specify timeout for non-blocking acquire")
         seconds = timeout_in_seconds(timeout)
         waits = bool(blocking) and seconds != 0
         limit = -1 if seconds is None else seconds
         if not self._proxy_settled:
-            self._proxy_settle()  # the process may keep it by another proxy
-        if (local := self._proxy_taken.local) is not None:
-            if not self._proxy_taken.has_own() and not local.is_crowded():
+            self._proxy_settle()  # the process may keep it through another proxy
+        if (kept := self._proxy_taken.kept) is not None:
+            if not self._proxy_taken.has_own() and not kept.is_crowded():
                 self._acquired_in = generation()
-                return self._acquire_local(local, runtime.thread_token(), 0, waits, limit)
-            if local.fence:
-                local.close()
+                return self._acquire_kept(kept, runtime.thread_token(), 0, waits, limit)
+            if kept.fence:
+                kept.close()
         return self._ask_to_acquire(waits, limit)
 
     def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
@@ -104,71 +104,71 @@ class Semaphore(Taking, Keepable):
             return answer.value is True
         except BaseException:
             if answer.value is True:
-                self._give_back(lambda: Semaphore.release(self))
+                self._release_quietly(lambda: Semaphore.release(self))
             raise
 
-    def _undo_turn(self, local: Kept, turn: Turn) -> None:  # noqa: ARG002 - of a lock
-        if local.is_valid():
-            self._give_back(lambda: Semaphore.release(self))
+    def _undo_turn(self, kept: Kept, turn: Turn) -> None:  # noqa: ARG002 - used by locks
+        if kept.is_valid():
+            self._release_quietly(lambda: Semaphore.release(self))
 
-    def _check_entered(self) -> tuple[Any, ...]:
+    def _before_exit(self) -> tuple[Any, ...]:
         if self._acquired_in not in {None, generation()}:
-            # A forked child comes to the end of its parent's `with`: to release would give a permit that is still used.
-            raise LockLost(_LEFT.format(self._proxy_target))
+            # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
+            raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target))
         if not self._proxy_settled or self._proxy_target.lifetime == _PRIVATE:
             return ()
-        local = self._proxy_taken.local
-        return self._proxy_taken.givings, local, local and local.holder(runtime.thread_token())
+        kept = self._proxy_taken.kept
+        return self._proxy_taken.givings, kept, kept and kept.holder(runtime.thread_token())
 
-    def _struck(self, before: tuple[Any, ...] | None) -> None:
-        # Permits have no names, so one whose release may be on its way to the group is not released again.
+    def _exit_interrupted(self, before: tuple[Any, ...] | None) -> None:
+        # Permits are anonymous, so one whose release may have been sent must not be released again.
         if before:
-            givings, local, turn = before
-            is_held = givings == self._proxy_taken.givings and (turn is None or local.hands_over(turn))
+            givings, kept, turn = before
+            is_held = givings == self._proxy_taken.givings and (turn is None or kept.hands_over(turn))
         else:
             is_held = before is None
         if is_held:
-            self._give_back()
+            self._release_quietly()
 
     def release(self, n: float = 1) -> None:
-        """Give `n` permits, and let in as many of those who wait, in the order they came.
+        """Release `n` permits, and wake as many waiters, in arrival order.
 
         Raises:
-            LockLost: the session in which they were taken is over, and they went back with it. Nothing was given, or
-                of several only those that were not lost. Or our parent has them, who forked us meanwhile.
-            OutcomeUnknown: the session ended on the way; they were given once or not at all.
+            LockLost: their session has ended and returned them, or they belong to the process that forked this one.
+                Only those that were not lost are released.
+            OutcomeUnknown: the session ended during the call; they were released once or not at all.
 
         """
         if n < 1:
             raise ValueError("n must be one or more")
         if not self._proxy_settled:
             self._proxy_settle()  # as in `acquire`
-        if (local := self._proxy_taken.local) is not None and local.fence:
-            if n == 1 and self._release_local(local, runtime.thread_token()):
+        if (kept := self._proxy_taken.kept) is not None and kept.fence:
+            if n == 1 and self._release_kept(kept, runtime.thread_token()):
                 return
-            local.close()
-        with self._proxy_giving(whole(n)) as parts:
+            kept.close()
+        with self._proxy_giving(as_count(n)) as parts:
             while parts:
                 taken_in, count = parts[0]
-                if not taken_in and self._proxy_taken.unwound:
+                if not taken_in and self._proxy_taken.forker_held:
                     self._release_parents(count)
                 else:
                     self._ask("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
                 parts.popleft()
 
     def _release_parents(self, n: int) -> None:
-        """A forked child that ends comes to its parent's `finally: release()`. Only what is counted is given. That the
-        rest is not is no mistake of a hook of the fork, as with locks.
+        """For a forked child that may have reached its parent's `finally: release()`. The group accepts that only for a
+        counter. A refusal raises, except in a fork hook, as for locks.
         """
         try:
             self._ask("release", (n, PARENTS), CHANGE)
         except LockLost as lost:
             if not is_in_fork():
-                raise LockLost(_LEFT.format(self._proxy_target)) from lost
+                raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target)) from lost
 
     @property
     def _value(self) -> int:
-        """How many permits are free: private in `threading`, and read everywhere."""
+        """The number of free permits: private in `threading`, but widely read."""
         return int(self._ask("value", (), READ).value)
 
     def _shown_value(self) -> str:
@@ -196,7 +196,7 @@ class BoundedSemaphore(Semaphore):
 class Event(Proxy):
     """`threading.Event` for all processes that use the group.
 
-    is_set() asks the group each time: a loop `while not stop.is_set()` makes a round trip a turn.
+    is_set() asks the group each time: a loop `while not stop.is_set()` makes one round trip per iteration.
 
     Args:
         name: as for `Lock`.
@@ -208,7 +208,7 @@ class Event(Proxy):
     _proxy_probe = ("is_set", ())
     __slots__ = ("__dict__", "_local_readable")
     _local_readable: Any
-    """While it is local: `_local`, or None once that is closed."""
+    """While the event is local: `_local`, or None once that is closed."""
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:
@@ -216,7 +216,7 @@ class Event(Proxy):
         self._proxy_init(name)
 
     def is_set(self) -> bool:
-        """Whether the flag is up."""
+        """Whether the flag is set."""
         return bool(self._ask("is_set", (), READ).value)
 
     def isSet(self) -> bool:  # noqa: N802 - the standard library's
@@ -225,15 +225,15 @@ class Event(Proxy):
         return self.is_set()
 
     def set(self) -> None:
-        """Raise the flag. Whoever waits at this moment is let go, also when it is lowered at once."""
+        """Set the flag. All current waiters wake, even if it is cleared again at once."""
         self._ask("set", (), CHANGE)
 
     def clear(self) -> None:
-        """Lower the flag."""
+        """Clear the flag."""
         self._ask("clear", (), CHANGE)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the flag is up: True then, False when the time has run out."""
+        """Wait until the flag is set. Returns False on timeout."""
         seconds = timeout_in_seconds(timeout)
         if seconds == 0:
             return self.is_set()
@@ -257,13 +257,13 @@ def _refuses_no_parties() -> bool:
 class Barrier(Proxy):
     """`threading.Barrier` for all processes that use the group.
 
-    The end of a process that waits at it breaks it. Of those who brought an action the last to come runs it, in its own
-    process, and the others wait until it has ended; if it fails, or its process dies, the barrier breaks.
+    It breaks if a waiting process ends. The last to arrive of the parties that have an action runs it, in its own
+    process, while the others wait. If the action fails, or its process dies, the barrier breaks.
 
     Args:
-        parties: how many must come.
-        action: called by one of them when all have come, before any goes on.
-        timeout: what wait() waits by default.
+        parties: how many must arrive.
+        action: called by one of them when all have arrived, before any returns.
+        timeout: the default timeout of wait().
         name: as for `Lock`.
 
     """
@@ -285,16 +285,16 @@ class Barrier(Proxy):
             raise ValueError("parties must be > 0")
         self._action = action
         self._timeout = timeout
-        self._proxy_init(name, whole(parties))
+        self._proxy_init(name, as_count(parties))
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait for all parties.
 
         Returns:
-            0 for the first that came, up to parties - 1 for the last.
+            The order of arrival, from 0 to parties - 1.
 
         Raises:
-            BrokenBarrierError: somebody's time ran out, or its process died, or the barrier was aborted or reset.
+            BrokenBarrierError: a party timed out or its process died, or the barrier was aborted or reset.
 
         """
         seconds = timeout_in_seconds(self._timeout if timeout is None else timeout)
@@ -302,50 +302,50 @@ class Barrier(Proxy):
         return self._pass(lambda: self._ask("wait", arguments, WAIT_BARRIER, seconds))
 
     def _pass(self, wait: Callable[[], Answer]) -> int:
-        """Waits by that, and runs the action if this party is told to."""
+        """Calls `wait`, and runs the action if the group picks this party."""
         acts, session = False, 0
         try:
             (index, acts), session = wait()
             if acts:
-                assert self._action is not None, "only who brought an action is told to run one"
+                assert self._action is not None, "only a party with an action is picked to run one"
                 self._action()
                 self._ask("action_done", (True,), END_ACTION, within=session)
                 acts = False
             return int(index)
         except BaseException:
             if acts:
-                self._end_in_failure(session)
+                self._fail_action(session)
             raise
 
-    def _end_in_failure(self, session: int) -> None:
-        """The action has failed, or its end could not be said. All others wait for that, so further interrupts wait,
-        too; and what is raised in the end is what came first.
+    def _fail_action(self, session: int) -> None:
+        """Reports that the action has failed, or that its success could not be reported. All other parties wait for
+        this, so further interrupts are swallowed; the caller raises the first error.
         """
-        for _ in range(STRIKES_MAX):
+        for _ in range(INTERRUPTS_MAX):
             try:
                 self._ask("action_done", (False,), END_ACTION, within=session)
-            except Exception as error:  # noqa: BLE001 - it has ended already; or the group is away, as its log says
+            except Exception as error:  # noqa: BLE001 - the action has already ended, or the group is unreachable
                 logger.debug("%r: the end of an action was not taken: %s", self._proxy_target, error)
             except BaseException:  # noqa: BLE001, S112 - see above
                 continue
             return
 
     def reset(self) -> None:
-        """As new; whoever waits now gets BrokenBarrierError."""
+        """Return to the initial state. Current waiters get BrokenBarrierError."""
         self._ask("reset", (), CHANGE_IN_TURN)
 
     def abort(self) -> None:
-        """Break it: whoever waits, and whoever comes, gets BrokenBarrierError until it is reset."""
+        """Break the barrier: current and future waiters get BrokenBarrierError until it is reset."""
         self._ask("abort", (), CHANGE_IN_TURN)
 
     @property
     def parties(self) -> int:
-        """How many must come."""
+        """How many must arrive."""
         return int(self._proxy_target.arguments[0])
 
     @property
     def n_waiting(self) -> int:
-        """How many wait at it now."""
+        """How many are waiting now."""
         return int(self._ask("state", (), READ).value[1])
 
     @property

@@ -7,13 +7,13 @@ import math
 import operator
 from typing import Final
 
-__all__ = ["UNLIMITED", "places", "whole"]
+__all__ = ["UNLIMITED", "as_count", "as_maxsize"]
 
 UNLIMITED: Final = 1 << 53
 """Stands for infinity in counts: never reached, and still exact as a float."""
 
 
-def whole(number: float) -> int:
+def as_count(number: float) -> int:
     """A number of things: 2.0 is 2, and infinity UNLIMITED.
 
     Raises:
@@ -30,7 +30,7 @@ def whole(number: float) -> int:
         return math.floor(number)
 
 
-def places(maxsize: float) -> int:
+def as_maxsize(maxsize: float) -> int:
     """`maxsize` as an int, rounded up: 2.5 is 3. Infinity becomes 0, which means no limit.
 
     Raises:

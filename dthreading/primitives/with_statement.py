@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`with`, for all that is acquired and released: the only place of what an interrupt or an error may not do there.
+"""The `with` statement of locks and semaphores, and how it handles interrupts and errors.
 
-An interrupt between a grant and the caller's next line gives the grant back, and still reaches the caller; what the
-body raised is never hidden by what the release raises.
+An interrupt between a grant and the caller's next line releases the grant, and still reaches the caller. An error of
+the release never hides an error of the body.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-__all__ = ["STRIKES_MAX", "WithBlock"]
+__all__ = ["INTERRUPTS_MAX", "WithBlock"]
 
 
-STRIKES_MAX: Final = 1000
-"""More often than that nobody presses Ctrl-C within a lease: what strikes so often will not stop."""
+INTERRUPTS_MAX: Final = 1000
+"""How often a clean-up is retried. Nobody presses Ctrl-C that often in one lease; such interrupts will not stop."""
 
 
 class WithBlock:
@@ -28,25 +28,25 @@ class WithBlock:
     __slots__ = ()
 
     def acquire(self) -> bool:
-        """Take it; True once it is ours."""
+        """Acquire it. Returns whether that succeeded."""
         raise NotImplementedError
 
     def release(self) -> None:
-        """Give it back."""
+        """Release it."""
         raise NotImplementedError
 
     def _for_log(self) -> object:
-        """What stands for it in a log line, without a call."""
+        """Identifies it in a log line, without a call to the group."""
         raise NotImplementedError
 
-    def _check_entered(self) -> object:
-        """Raises what the end of `with` is to raise instead of releasing. Else what `_struck` is to know."""
+    def _before_exit(self) -> object:
+        """Raises if the end of `with` must not release. Otherwise returns the state for `_exit_interrupted`."""
 
-    def _struck(self, before: Any) -> None:
-        """An interrupt has come at the end of `with`: perhaps before the release had begun, or that had been asked."""
+    def _exit_interrupted(self, before: Any) -> None:
+        """Completes an interrupted `__exit__`. `before` is None if `_before_exit` had not returned yet."""
 
-    def _give_back(self, release: Callable[[], object] | None = None) -> None:
-        """Release after an interrupt, which is on its way to the caller and must arrive there."""
+    def _release_quietly(self, release: Callable[[], object] | None = None) -> None:
+        """Releases after an interrupt. Errors are only logged, since the interrupt must reach the caller."""
         try:
             (self.release if release is None else release)()
         except Exception:
@@ -56,12 +56,12 @@ class WithBlock:
         entered = False
         try:
             entered = self.acquire()
-            # The return, too, is inside the `try`: an interrupt that is raised here must not leave the lock held. (Of a
-            # constant it would not be: the compiler leaves the `try` before it loads one.)
+            # The return is inside the `try`, so that an interrupt here does not leave the lock held. It returns a
+            # variable, since the compiler leaves the `try` before it loads a constant.
             return entered  # noqa: RET504
         except BaseException:
             if entered:
-                self._give_back()
+                self._release_quietly()
             raise
 
     def __exit__(
@@ -69,13 +69,13 @@ class WithBlock:
     ) -> None:
         before = None
         try:
-            # No deeper in calls than on the way in: a recursion that could acquire must not end in the release.
-            before = self._check_entered()
+            # Needs no deeper stack than `__enter__`: a RecursionError in the release would leave the lock held.
+            before = self._before_exit()
             self.release()
         except Exception:
             if kind is None:
                 raise
             logger.warning("%r was not released properly after an error in its body", self._for_log(), exc_info=True)
         except BaseException:
-            self._struck(before)
+            self._exit_interrupted(before)
             raise

@@ -149,7 +149,7 @@ def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, 
 
 def test_who_waits_local_goes_on_when_another_process_releases_the_lock(late_group, background, monkeypatch):
     """It is used as a signal: whoever is inside will never come to release it."""
-    monkeypatch.setattr(local_locks, "LOOK_S", 0.01)
+    monkeypatch.setattr(local_locks, "POLL_S", 0.01)
     lock = dthreading.Lock()
     lock.acquire()
     waiting = [background(lock.acquire) for _ in range(3)]

@@ -313,7 +313,7 @@ def test_a_first_use_that_was_interrupted_is_made_up_for(kind, group, monkeypatc
     """Ctrl-C strikes while the process looks up what it knows of the object."""
     made = getattr(dthreading, kind)(name="new")
     with monkeypatch.context() as patch:
-        patch.setattr(type(made), "_proxy_on_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
+        patch.setattr(type(made), "_proxy_find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
             made.acquire()
     with made:
@@ -328,7 +328,7 @@ def test_an_interrupt_at_the_end_of_with_leaves_nothing_held(monkeypatch):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(type(lock), "_check_entered", interrupted)
+        patch.setattr(type(lock), "_before_exit", interrupted)
         with pytest.raises(KeyboardInterrupt), lock:
             pass
     assert not lock.locked()

@@ -32,7 +32,7 @@ class Thing:
             named = naming.name_given(self, name)
         else:
             named = naming.name_for(self, "Thing")
-        self.name, self.lifetime, self.complaint = named[:3]
+        self.name, self.lifetime, self.warning = named[:3]
 
 
 class Derived(Thing):
@@ -53,7 +53,7 @@ def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
     read = []
     monkeypatch.setattr(automatic_names, "store_after", lambda *place: read.append(place))
     exec("for _ in range(100): lock = Lock()", {"__name__": "app.locks", "Lock": dthreading.Lock})
-    assert 0 < len(read) <= naming.LOOKS_MAX
+    assert 0 < len(read) <= naming.CHECKS_MAX
 
 
 def run_module(text, name="app.locks"):
@@ -293,7 +293,7 @@ def test_what_goes_on_into_an_expression_is_not_judged_yet(monkeypatch):
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     lock = run_module("def f(): return [Thing()][0]\nlock = f()")["lock"]
     with pytest.raises(AmbiguousName):
-        lock.complaint.utter()
+        lock.warning.issue()
 
 
 @pytest.mark.parametrize(
@@ -369,4 +369,4 @@ def test_a_signal_handler_makes_an_object_while_what_names_it_is_loaded(monkeypa
     monkeypatch.delattr("dthreading.primitives.automatic_names", raising=False)
     made = run_module("made = Thing()")["made"]
     assert is_private(made)
-    assert made.complaint is None
+    assert made.warning is None

@@ -201,7 +201,7 @@ class Locks(Program):
         assert not others, f"{process.name} holds {lock.name}, and so does {others}"
         guarded.inside[process] = losses
         try:
-            if lock._proxy_holds.local is not None and lock._proxy_holds.local.holder(kept_locks.ANYBODY):
+            if lock._proxy_holds.kept is not None and lock._proxy_holds.kept.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
@@ -240,7 +240,7 @@ class Permits(Locks):
 
     def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
         with self._counted(process, lock, losses):
-            if (local := lock._proxy_taken.local) is not None and local.holder(kept_locks.ANYBODY):
+            if (local := lock._proxy_taken.kept) is not None and local.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
             way = luck.random()

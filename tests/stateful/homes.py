@@ -26,7 +26,7 @@ from dthreading.primitives import (
 )
 from tests.stateful.baton import Baton, BatonLock, FreeLock, Worker, current
 
-LOOK_S = 1e6
+POLL_S = 1e6
 """How often whoever waits at home looks whether the lock is still there. Never by himself in a duel, since he stands
 behind others then: `Baton.expire` has him look.
 """
@@ -157,7 +157,7 @@ def homes(baton: Baton) -> Iterator[None]:
     real_queue, real_signals = queue.threading, local_signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
         (local, {"sharing": sharing}),
-        (local_locks, {"sharing": sharing, "monotonic": _clock, "LOOK_S": LOOK_S, "LOOK_S_MAX": LOOK_S}),
+        (local_locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
         (local_locks.LocalLock, {"_local_make": staticmethod(lock)}),
         (local_locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
         (local_monitor, {"sharing": sharing, "monotonic": _clock}),

@@ -18,7 +18,7 @@ KEEPING = """
     import threading as threads
 
     def local_of(lock):
-        return (lock._proxy_taken if isinstance(lock, threading.Semaphore) else lock._proxy_holds).local
+        return (lock._proxy_taken if isinstance(lock, threading.Semaphore) else lock._proxy_holds).kept
 
     def is_kept(lock):
         local = local_of(lock)
@@ -372,7 +372,7 @@ def test_it_can_be_switched_off(start: Programs) -> None:
         lock = threading.Lock(name="x")
         for _ in range(200):
             with lock:
-                assert lock._proxy_holds.local is None
+                assert lock._proxy_holds.kept is None
         """,
         DTHREADING_KEEP_LOCKS=0,
     )
