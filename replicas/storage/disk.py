@@ -45,25 +45,15 @@ class DirectoryFile:
         return os.fstat(self._descriptor).st_size
 
     def read(self, offset: int, length: int) -> bytes:
-        part = os.pread(self._descriptor, length, offset)
-        if len(part) == length or not part:
-            return part
-        parts = [part]
-        while part and (missing := length - sum(map(len, parts))):
-            part = os.pread(self._descriptor, missing, offset + length - missing)
-            parts.append(part)
-        return b"".join(parts)
+        data = b""
+        while len(data) < length and (part := os.pread(self._descriptor, length - len(data), offset + len(data))):
+            data += part
+        return data
 
     def write(self, offset: int, data: bytes) -> None:
         written = os.pwrite(self._descriptor, data, offset)
-        if written == len(data):
-            return
-        offset += written
-        rest = memoryview(data)[written:]
-        while rest:
-            written = os.pwrite(self._descriptor, rest, offset)
-            offset += written
-            rest = rest[written:]
+        while written < len(data):
+            written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
 
     def write_durable(self, offset: int, data: bytes) -> None:
         if self._direct is None:

@@ -10,6 +10,8 @@ write survives a power cut only after its file's `sync`; a name (made, replaced 
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 SECTOR: Final = 512
@@ -116,41 +118,27 @@ class Fuse:
 
     def __init__(self, place: str) -> None:
         self.place: Final = place
-        self._reason: str | None = None
-        self.is_blown = False
+        self.reason: str | None = None
+        """Of the first failure."""
 
     def blow(self, reason: str) -> StorageFailed:
-        """For the caller to raise."""
-        self._reason = self._reason or reason
-        self.is_blown = True
+        """Returns the error for the caller to raise."""
+        self.reason = self.reason or reason
         return StorageFailed(reason)
 
     def blown_by(self, what: str, error: OSError) -> StorageFailed:
-        """The same of what has failed so."""
+        """The same, for an operation that failed with this error."""
         return self.blow(f"{what} in {self.place} failed: {error}{advice(error, self.place)}")
 
     def check(self) -> None:
-        if self._reason is not None:
-            raise StorageFailed(self._reason)
+        if self.reason is not None:
+            raise StorageFailed(self.reason)
 
-    def guarding(self, what: str) -> Guard:
-        """For a `with`, any number of times: lets nothing begin when blown, and blows at the first OSError inside."""
-        return Guard(self, what)
-
-
-class Guard:
-    """See `Fuse.guarding`. Not made of a generator: that takes as long as all else around a write."""
-
-    __slots__ = ("_fuse", "_what")
-
-    def __init__(self, fuse: Fuse, what: str) -> None:
-        self._fuse = fuse
-        self._what = what
-
-    def __enter__(self) -> None:
-        if self._fuse.is_blown:
-            self._fuse.check()
-
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if isinstance(error, OSError):
-            raise self._fuse.blown_by(self._what, error) from error
+    @contextmanager
+    def guarding(self, what: str) -> Iterator[None]:
+        """Refuses to begin once blown, and blows at the first OSError inside."""
+        self.check()
+        try:
+            yield
+        except OSError as error:
+            raise self.blown_by(what, error) from error

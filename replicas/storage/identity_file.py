@@ -10,6 +10,7 @@ as they are, so that an older server can say which version it does not know.
 from __future__ import annotations
 
 import struct
+from contextlib import closing
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -39,22 +40,16 @@ class Identity(NamedTuple):
 def write_identity(disk: Disk, identity: Identity) -> None:
     payload: bytes = msgpack.packb(tuple(identity))
     assert len(payload) <= IDENTITY_BYTES_MAX
-    aside = disk.create(IDENTITY_ASIDE)
-    try:
+    with closing(disk.create(IDENTITY_ASIDE)) as aside:
         aside.write(0, _PREFIX.pack(_MAGIC, FORMAT_VERSION, len(payload), crc32(payload)) + payload)
         aside.sync()
-    finally:
-        aside.close()
     disk.rename(IDENTITY_ASIDE, IDENTITY_NAME)
     disk.sync()
 
 
 def read_identity(disk: Disk) -> Identity:
-    file = disk.open(IDENTITY_NAME)
-    try:
+    with closing(disk.open(IDENTITY_NAME)) as file:
         raw = file.read(0, _PREFIX.size + IDENTITY_BYTES_MAX)
-    finally:
-        file.close()
     damaged = StorageRefused(
         f"The identity file of {disk.name} is damaged: this replica must be replaced under a new id."
     )

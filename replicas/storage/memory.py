@@ -21,10 +21,13 @@ from replicas.storage.store import Recovered
 class MemoryStorage:
     """The same methods as `Storage`; `open` is this class itself."""
 
+    segment_due = False
+    log_bytes = 0
+
     def __init__(self) -> None:
         self.identity: Identity | None = None
         self.snapshot: SnapshotHeader | None = None
-        self.recovered = Recovered(None, Durable(), None, None)
+        self.recovered = Recovered(Durable(), None)
         self._contents = b""
 
     def format(self, incarnation: bytes) -> None:
@@ -35,22 +38,11 @@ class MemoryStorage:
         assert self.identity is not None
         self.identity = self.identity._replace(formation=formation)
 
-    def append(self, records: Iterable[Record]) -> None:
-        pass
-
-    def sync(self, records: Iterable[Record] = ()) -> None:
+    def sync(self, records: Iterable[Record]) -> None:
         pass
 
     def prepare(self) -> bool:
         return False
-
-    @property
-    def segment_due(self) -> bool:
-        return False
-
-    @property
-    def log_bytes(self) -> int:
-        return 0
 
     def begin_snapshot(self, header: SnapshotHeader) -> MemorySnapshotWriter:
         return MemorySnapshotWriter(self, header, received=False)
@@ -106,8 +98,7 @@ class MemorySnapshotWriter:
         return False
 
     def finish(self) -> SnapshotHeader:
-        while self.advance():
-            pass
+        self.advance()
         assert self._storage.snapshot is not None
         return self._storage.snapshot
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -56,6 +57,11 @@ class LogState:
     rot: str | None = None
     """What is rotten, as the end of a sentence."""
 
+    @property
+    def last(self) -> int:
+        """The highest slot that was written."""
+        return max(self.entries.keys() | self.doubtful, default=self.floor)
+
     def keep(self, header: Header, records: Iterator[Stored]) -> set[int]:
         """Takes over what a batch says; returns the slots that its records tell of."""
         told: set[int] = set()
@@ -90,12 +96,9 @@ def read_log(disk: Disk, indexes: list[int], floor: int) -> LogState:
 
 
 def load_segment(disk: Disk, index: int) -> bytes:
-    file = disk.open(segment_name(index))
-    try:
+    with closing(disk.open(segment_name(index))) as file:
         file.forget_cached()  # after a sync that failed, the cache shows what the disk never got
         return file.read(0, file.size() // SECTOR * SECTOR)
-    finally:
-        file.close()
 
 
 class _Reader:
@@ -122,13 +125,10 @@ class _Reader:
         if index != FIRST_INDEX and self._holds_older(data):
             state.rot = f"{segment_name(index)} is damaged at its beginning"
             return
-        while True:
-            continuation = self._find_continuation()
-            if continuation is None:
-                self._judge_end(index, data)
-                return
+        while (continuation := self._find_continuation()) is not None:
             index, data = continuation
             self._follow(index, data)
+        self._judge_end(index, data)
 
     def _pass_replaced(self, index: int, data: bytes) -> tuple[int, bytes]:
         """The first segment that counts. A doubtful batch may have opened its segment, and was replaced by the one that

@@ -14,6 +14,7 @@ import hashlib
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -120,14 +121,10 @@ class Snapshots:
 
     def whole(self) -> Iterator[bytes]:
         """All that the present snapshot holds, part by part, whichever takes its place before the end."""
-        with self.fuse.guarding("Reading the snapshot"):
-            file = self.disk.open(SNAPSHOT_NAME)
-            try:
-                header = _read_header(file)
-                assert header is not None, "it was read back before it got this name"
-                yield from _parts(file, header.size)
-            finally:
-                file.close()
+        with self.fuse.guarding("Reading the snapshot"), closing(self.disk.open(SNAPSHOT_NAME)) as file:
+            header = _read_header(file)
+            assert header is not None, "it was read back before it got this name"
+            yield from _parts(file, header.size)
 
     def put_in_place(self, aside: str, header: SnapshotHeader) -> None:
         """The file `aside` is whole and durable: it becomes the snapshot."""

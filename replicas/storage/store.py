@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Storage: one interface to a replica's log, snapshot and identity. What opening a directory finds is decided here.
 
-Everything blocks and nothing starts a thread: who calls decides where. Allowed at the same time: `append`; one `sync`;
+Everything blocks and nothing starts a thread: who calls decides where. Allowed at the same time: one `sync`;
 one `prepare`; one snapshot being written and one being received; `read_snapshot`.
 """
 
@@ -34,14 +34,11 @@ _NOT_OURS_BUT_HARMLESS: Final = frozenset({"lock", "lost+found"})
 class Recovered(NamedTuple):
     """What was found when the directory was opened."""
 
-    identity: Identity | None
-    """None: the directory is empty, and `format` is due before anything else."""
     durable: Durable
     """What consensus starts from. Its entries are let go of here once the next snapshot is durable."""
-    snapshot: SnapshotHeader | None
     rot: str | None
     """One sentence, when something that was durable is damaged or gone. Such a replica must not promise or accept: only
-    `recovered` and what of the snapshot can be read may be used, and `append` fails."""
+    `recovered` and what of the snapshot can be read may be used, and `sync` fails."""
 
 
 class Storage:
@@ -53,8 +50,9 @@ class Storage:
         self._fuse = Fuse(disk.name)
         self._snapshots = Snapshots(disk, self._fuse, self._installed)
         self._log: WriteAheadLog | None = None
-        self._identity: Identity | None = None
-        self.recovered = Recovered(None, Durable(), None, None)
+        self.identity: Identity | None = None
+        """None: the directory is empty, and `format` must be called first."""
+        self.recovered = Recovered(Durable(), None)
 
     @classmethod
     def open(cls, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES) -> Storage:
@@ -75,13 +73,9 @@ class Storage:
 
     # --- identity -------------------------------------------------------------------------------------------------
 
-    @property
-    def identity(self) -> Identity | None:
-        return self._identity
-
     def format(self, incarnation: bytes) -> None:
         """Makes an empty directory a replica's; `incarnation` is random and new."""
-        assert self._identity is None
+        assert self.identity is None
         assert incarnation
         with self._fuse.guarding("Making the first files"):
             self._first_segment()
@@ -90,19 +84,15 @@ class Storage:
 
     def form(self, formation: bytes) -> None:
         """Keeps what this replica is in its group: opaque here. Durable on return, the old or the new at any moment."""
-        assert self._identity is not None
+        assert self.identity is not None
         with self._fuse.guarding("Writing the identity"):
-            self._write_identity(self._identity._replace(formation=formation))
+            self._write_identity(self.identity._replace(formation=formation))
 
     # --- the log --------------------------------------------------------------------------------------------------
 
-    def append(self, records: Iterable[Record]) -> None:
-        """Adds these to the batch that the next `sync` writes."""
-        self._open().append(records)
-
-    def sync(self, records: Iterable[Record] = ()) -> None:
-        """Returns when all that was appended before the call is durable, and these records with it. One at a time;
-        after `StorageFailed`, never again.
+    def sync(self, records: Iterable[Record]) -> None:
+        """Writes these records as one batch, and returns when it is durable. One at a time; after `StorageFailed`,
+        never again.
         """
         (self._log or self._open()).sync(records)
 
@@ -165,7 +155,7 @@ class Storage:
     # --- opening --------------------------------------------------------------------------------------------------
 
     def _open(self) -> WriteAheadLog:
-        if self._log is None or self._fuse.is_blown:
+        if self._log is None or self._fuse.reason is not None:
             self._fuse.check()
             raise StorageFailed(f"{self._disk.name} is not open, or not formatted.")
         return self._log
@@ -175,7 +165,7 @@ class Storage:
         if IDENTITY_NAME not in names:
             self._check_empty(names)
             return
-        self._identity = read_identity(self._disk)
+        self.identity = read_identity(self._disk)
         self._remove_asides(names)
         # What a process before this one renamed must not turn out, after a power cut, not to have happened.
         self._disk.sync()
@@ -192,7 +182,7 @@ class Storage:
         else:
             rot = f"The data in {self._disk.name} is damaged: {rot}. This replica takes no part until it is replaced."
             self._fuse.blow(rot)
-        self.recovered = Recovered(self._identity, durable, header, rot)
+        self.recovered = Recovered(durable, rot)
         if rot is None and header is not None:
             for _ in self._drop_segments(header):
                 pass
@@ -233,8 +223,7 @@ class Storage:
 
     def _write_identity(self, identity: Identity) -> None:
         write_identity(self._disk, identity)
-        self._identity = identity
-        self.recovered = self.recovered._replace(identity=identity)
+        self.identity = identity
 
     # --- after a snapshot -----------------------------------------------------------------------------------------
 
@@ -253,9 +242,8 @@ class Storage:
 def _durable(state: LogState, header: SnapshotHeader | None) -> tuple[Durable, str | None]:
     """The state that consensus starts from, or why there is none."""
     floor = state.floor
-    last = max(state.entries.keys() | state.doubtful, default=floor)
     entries = []
-    for slot in range(floor + 1, last + 1):
+    for slot in range(floor + 1, state.last + 1):
         entry = state.entries.get(slot)
         if entry is None:
             if slot not in state.doubtful:

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Append and sync: the log while it grows. How it is read back is recovery.py's business.
+"""Appends to the log: each `sync` makes its records durable as one batch, in one write. recovery.py reads it back.
 
-`append` gathers records in memory; `sync` makes all that was gathered durable, as one batch in one write. A sync may
-run on one thread while another appends; two syncs at a time are a mistake of the caller's, and asserted.
+Snapshots drop segments, and the next segment is prepared, on other threads than the one that syncs.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from collections.abc import Iterable
 
 from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised, Record
 from replicas.storage import batches
-from replicas.storage.files import SECTOR, Disk, Fuse
+from replicas.storage.files import SECTOR, Disk, Fuse, StorageFailed
 from replicas.storage.records import encode_entry
 from replicas.storage.recovery import LogState
 from replicas.storage.repair import mend
@@ -30,15 +29,11 @@ class WriteAheadLog:
         self._position = state.position
         self._number = state.number
         self._chain = state.chain
-        # What follows is shared by the thread that appends and the one that syncs, and guarded by `_quotas`, which is
-        # never held over I/O.
-        self._quotas = threading.Lock()
-        self._syncing = False
         self._promised = Ballot(*state.promised)
         self._chosen = state.chosen
-        self._last = max(state.entries.keys() | state.doubtful, default=state.floor)
-        self._pending: dict[int, bytes] = {}
-        self._pending_promise = False
+        self._last = state.last
+        self._lock = threading.Lock()  # guards `_segments`, `_last` and `_syncing`; never held during I/O
+        self._syncing = False
         self._preparing = False
 
     @property
@@ -49,53 +44,42 @@ class WriteAheadLog:
     @property
     def used_bytes(self) -> int:
         """What the log has written and not dropped: with the entries' count, a reason to make a snapshot."""
-        with self._quotas:
+        with self._lock:
             return sum(segment.used for segment in self._segments)
 
-    @property
-    def promised(self) -> Ballot:
-        return self._promised
-
-    def append(self, records: Iterable[Record]) -> None:
-        """Gathers these; a slot's later record replaces its earlier one."""
-        with self._quotas:
-            self._gather(records)
-
-    def _gather(self, records: Iterable[Record]) -> None:
-        pending, last = self._pending, self._last
+    def _encode(self, records: Iterable[Record]) -> tuple[dict[int, bytes], bool]:
+        """The entries by slot, a later one replacing an earlier one; and whether the records hold a promise."""
+        entries: dict[int, bytes] = {}
+        has_promise, last = False, self._last
         for record in records:
             if type(record) is Entry:
                 slot = record.slot
                 assert 0 < slot <= last + 1, f"slot {slot} would leave a gap after {last}"
                 if slot > last:
                     self._last = last = slot
-                pending[slot] = encode_entry(record)
+                entries[slot] = encode_entry(record)
             elif type(record) is ChosenTo:
-                # Nobody waits for this one, so it rides in the next batch's header and makes none by itself.
+                # Nobody waits for it, so it goes into the next batch's header and causes no batch by itself.
                 self._chosen = max(self._chosen, record.slot)
             else:
                 assert type(record) is Promised, record
                 ballot = record.ballot
                 assert ballot >= self._promised, f"{ballot} is below the promised {self._promised}"
-                self._promised = ballot
-                self._pending_promise = True
+                self._promised, has_promise = ballot, True
+        return entries, has_promise
 
-    def sync(self, records: Iterable[Record] = ()) -> None:
-        """Returns when everything appended before the call is durable, and these records with it."""
-        with self._quotas:
-            if records:
-                self._gather(records)
+    def sync(self, records: Iterable[Record]) -> None:
+        """Returns when these records are durable."""
+        with self._lock:
             assert not self._syncing, "two syncs at a time"
-            if self._fuse.is_blown:
-                self._fuse.check()
-            if not self._pending and not self._pending_promise:
+            if self._fuse.reason is not None:
+                raise StorageFailed(self._fuse.reason)
+            entries, has_promise = self._encode(records)
+            if not entries and not has_promise:
                 return
-            pending, self._pending = self._pending, {}
-            promised, chosen = self._promised, self._chosen
-            self._pending_promise = False
             self._syncing = True
         try:
-            self._write(pending, promised, chosen)
+            self._write(entries)
         except OSError as error:
             raise self._fuse.blown_by("Writing the log", error) from error
         finally:
@@ -109,7 +93,7 @@ class WriteAheadLog:
 
     def raise_floor(self, slot: int) -> None:
         """A snapshot of `slot` is durable."""
-        with self._quotas:
+        with self._lock:
             self._last = max(self._last, slot)
 
     def drop(self, slot: int) -> bool:
@@ -118,7 +102,7 @@ class WriteAheadLog:
         The last segment stays, and holds a durable batch whenever there is an older one, so the promise is never
         dropped.
         """
-        with self._quotas:
+        with self._lock:
             if len(self._segments) < 2 or self._segments[0].last_slot > slot:
                 return False
             oldest = self._segments.pop(0)
@@ -132,8 +116,8 @@ class WriteAheadLog:
         self._file.close()
         self._maker.close()
 
-    def _write(self, pending: dict[int, bytes], promised: Ballot, chosen: int) -> None:
-        body = b"".join(pending.values())
+    def _write(self, entries: dict[int, bytes]) -> None:
+        body = b"".join(entries.values())
         segment = self._segments[-1]
         count = batches.sectors_for(len(body))
         length = count * SECTOR
@@ -142,14 +126,14 @@ class WriteAheadLog:
             segment, file = self._maker.take(length)
             self._file.close()
             self._file, self._position, self._preparing = file, 0, False
-        first, last = (min(pending), max(pending)) if pending else (0, 0)
+        first, last = (min(entries), max(entries)) if entries else (0, 0)
         sectors, chain = batches.encode(
             body,
             count,
             number=self._number + 1,
             segment=segment.index,
-            promised=promised,
-            chosen=chosen,
+            promised=self._promised,
+            chosen=self._chosen,
             first=first,
             last=last,
             previous=self._chain,
@@ -161,5 +145,5 @@ class WriteAheadLog:
         segment.used = self._position
         segment.last_slot = max(segment.last_slot, last)
         if fresh:  # Only now may an older one be dropped: this one holds the promise, durably.
-            with self._quotas:
+            with self._lock:
                 self._segments.append(segment)

@@ -44,6 +44,7 @@ class Directory:
         self._promised = Ballot(1, 1)
         self._last = self._chosen = self._floor = 0
         self._story: list[str] = []
+        self._unwritten: tuple[Record, ...] = ()
 
     def run(self) -> None:
         """Raises AssertionError, with what was done, as soon as something is not found that must be."""
@@ -96,7 +97,7 @@ class Directory:
         if storage.recovered.rot is not None:
             assert spoilt, storage.recovered.rot
             return False
-        durable = storage.recovered.durable
+        durable, self._unwritten = storage.recovered.durable, ()
         self.kept.found(durable, spoilt=spoilt or bool(self.kept.doubted))
         self._promised, self._floor, self._chosen = durable.promised, durable.snapshot_slot, durable.chosen
         self._last = durable.entries[-1].slot if durable.entries else self._floor
@@ -133,8 +134,8 @@ class Directory:
             records.append(ChosenTo(self._chosen))
         self._story.append(f"write {first}..{first + count - 1}")
         self.kept.wrote(records)
-        self._storage.append(records)
-        self._storage.sync()
+        self._storage.sync([*self._unwritten, *records])
+        self._unwritten = ()
         self.kept.synced(records)
         self._last = max(self._last, first + count - 1)
         self._storage.prepare()
@@ -170,7 +171,7 @@ class Directory:
         self.kept.said(promised)
         if promised > self._promised:
             self._promised = promised
-            self._storage.append([Promised(promised)])  # rides in the next batch
+            self._unwritten = (Promised(promised),)  # rides in the next batch
 
     def _header(self, slot: int, promised: Ballot) -> SnapshotHeader:
         return SnapshotHeader(slot, _CONFIGURATION, slot, b"%d" % slot, promised)

@@ -229,9 +229,7 @@ class GroupProgram:
         self._enter("the log after a fetched snapshot" if self._fetched else "the log")
         self._fetched = False
         now, self._pending = self._pending[:batches], self._pending[batches:]
-        for records in now:
-            self._storage.append(records)
-        self._storage.sync()
+        self._storage.sync([record for records in now for record in records])
         self._storage.prepare()
 
     def crash(self) -> None:

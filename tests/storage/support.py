@@ -108,13 +108,13 @@ def view_of(storage: Storage) -> View:
     slots = [told.slot for told in durable.entries]
     assert slots == list(range(durable.snapshot_slot + 1, durable.snapshot_slot + 1 + len(slots)))
     snapshot = None
-    if recovered.snapshot is not None:
-        assert durable.snapshot_slot == recovered.snapshot.slot
-        assert durable.chain == recovered.snapshot.chain
+    if storage.snapshot is not None:
+        assert durable.snapshot_slot == storage.snapshot.slot
+        assert durable.chain == storage.snapshot.chain
         assert durable.configuration == CONFIGURATION
-        snapshot = (recovered.snapshot.slot, storage.read_snapshot(0, 1 << 20))
-        assert len(snapshot[1]) == recovered.snapshot.size
-    return View(recovered.identity, durable.promised, snapshot, durable.entries)
+        snapshot = (storage.snapshot.slot, storage.read_snapshot(0, 1 << 20))
+        assert len(snapshot[1]) == storage.snapshot.size
+    return View(storage.identity, durable.promised, snapshot, durable.entries)
 
 
 class Run:
@@ -153,10 +153,7 @@ class Run:
             records.append(record)
             model = model.told([record])
         with self.step(model):
-            half = len(records) // 2
-            self.storage.append(records[:half])
-            self.storage.append(records[half:])
-            self.storage.sync()
+            self.storage.sync(records)
 
     def _record(self, model: Model) -> Record:
         luck = self.luck
@@ -239,9 +236,8 @@ class Beside(Run):
             records.append(record)
             model = model.told([record])
         self.after = model
-        self.storage.append(records)
         self._operations_until = self.luck.randint(0, 5)
-        self.storage.sync()
+        self.storage.sync([*gathered, *records])
         self._operations_until = None
         self.before = self.after
 
@@ -252,7 +248,6 @@ class Beside(Run):
             self._gathered.append(record)
             model = model.told([record])
         self._gathered.append(ChosenTo(self.luck.randint(max(model.floor, model.chosen), model.last)))
-        self.storage.append(self._gathered)
 
     def _end_a_snapshot(self) -> None:
         if self.before.last > self.before.floor:

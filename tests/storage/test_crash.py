@@ -31,8 +31,7 @@ def check(world: SimulatedDisk, run: Run) -> View:
         return view
     last = view.entries[-1].slot if view.entries else durable.snapshot_slot
     more = [accepted(last + 1, b"after the crash" * 50), Promised(Ballot(1000, 1))]
-    storage.append(more)
-    storage.sync()
+    storage.sync(more)
     world.crash()
     again = view_of(open_storage(world))
     assert again == view._replace(promised=Ballot(1000, 1), entries=(*view.entries, more[0]))
@@ -116,10 +115,9 @@ def test_kill_keeps_what_was_written_and_makes_it_durable() -> None:
     """
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
-    storage.append([accepted(1)])
     disk.cut_power_after = 1  # the write; then the sync does not come to an end
     with pytest.raises(PowerCut):
-        storage.sync()
+        storage.sync([accepted(1)])
     disk._off, disk.cut_power_after = False, None  # it was the process that ended, not the machine
     assert [told.slot for told in view_of(reopen(disk)).entries] == [1]
     for seed in range(30):
@@ -132,14 +130,17 @@ def test_a_failed_sync_ends_it_and_is_never_asked_again() -> None:
     """After EIO the system may believe that the pages are clean: a second sync would succeed and mean nothing."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
-    storage.append([accepted(1)])
-    storage.sync()
-    storage.append([accepted(2)])
+    storage.sync([accepted(1)])
     disk.fail_after = 1
     with pytest.raises(StorageFailed, match="Input/output error"):
-        storage.sync()
+        storage.sync([accepted(2)])
     operations = disk.operations
-    for attempt in (storage.sync, storage.prepare, lambda: storage.append([accepted(3)]), lambda: storage.form(b"x")):
+    for attempt in (
+        lambda: storage.sync([]),
+        storage.prepare,
+        lambda: storage.sync([accepted(3)]),
+        lambda: storage.form(b"x"),
+    ):
         with pytest.raises(StorageFailed):
             attempt()
     assert disk.operations == operations
@@ -150,10 +151,9 @@ def test_after_a_failed_sync_what_the_next_process_reads_is_durable(seed: int) -
     """The system's cache may show a batch that the disk does not have; what is said because of it must be true."""
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
-    storage.append([accepted(1, b"x" * 2000)])
     disk.fail_after = 1
     with pytest.raises(StorageFailed):
-        storage.sync()
+        storage.sync([accepted(1, b"x" * 2000)])
     view = view_of(reopen(disk))
     assert [told.slot for told in view.entries] in ([], [1])
     disk.crash()
@@ -168,8 +168,7 @@ def test_a_torn_end_that_failed_to_be_zeroed_is_zeroed_again(seed: int) -> None:
     """
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
-    storage.append([accepted(1, b"torn" * 700)])
-    storage.sync()
+    storage.sync([accepted(1, b"torn" * 700)])
     disk.kill()
     disk.open("log-0000000001").write_durable(0, bytes(512))  # as if its first sector had never been reached
     disk.fail_after = 7  # the directory is synced, six sectors are zeroed; their sync fails
@@ -178,8 +177,7 @@ def test_a_torn_end_that_failed_to_be_zeroed_is_zeroed_again(seed: int) -> None:
     assert not disk.contents("log-0000000001").strip(b"\0")
     disk.fail_after = None
     storage = reopen(disk)
-    storage.append([accepted(1, b"small")])
-    storage.sync()
+    storage.sync([accepted(1, b"small")])
     disk.crash()
     assert view_of(open_storage(disk)).entries == (accepted(1, b"small"),)
 
@@ -195,14 +193,12 @@ def test_a_segment_that_failed_to_grow_is_not_used(seed: int) -> None:
     while storage.prepare():
         pass
     large = [accepted(1, b"v" * 5 * SEGMENT_BYTES)]
-    storage.append(large)
     disk.fail_after = 1  # the zeros are written; their sync fails
     with pytest.raises(StorageFailed):
-        storage.sync()
+        storage.sync(large)
     disk.fail_after = None
     storage = reopen(disk)
-    storage.append(large)
-    storage.sync()
+    storage.sync(large)
     disk.crash()
     assert view_of(open_storage(disk)).entries == (large[0],)
 
@@ -248,8 +244,7 @@ def test_opening_fails_as_storage_when_the_disk_does() -> None:
     """An error of the disk while opening is no reason to guess."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     disk.kill()
     disk.fail_after = 0
     with pytest.raises(StorageFailed, match=f"Errno {errno.EIO}"):
@@ -271,7 +266,6 @@ def test_format_is_all_or_nothing() -> None:
             outcomes.add(storage.identity is None)
             if storage.identity is None:
                 storage.format(b"again" * 3)
-            storage.append([accepted(1)])
-            storage.sync()
+            storage.sync([accepted(1)])
             assert isinstance(reopen(disk), Storage)
     assert outcomes == {True, False}

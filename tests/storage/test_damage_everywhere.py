@@ -63,15 +63,12 @@ def test_a_batch_of_another_segment_at_the_beginning_of_the_oldest() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
     take_snapshot(storage, 20)
     while True:  # until the newest segment opens with a batch of one sector, which writes no slot
-        storage.append([Promised(Ballot(2, 1))])
-        storage.sync()
+        storage.sync([Promised(Ballot(2, 1))])
         segments = [name for name in disk.names() if name.startswith("log-")]
-        storage.append([Promised(Ballot(2, 1))])
-        storage.sync()
+        storage.sync([Promised(Ballot(2, 1))])
         if (opening := batches.read(disk.contents(segments[-1]), 0)) and not opening.header.last:
             break
     disk.open(segments[0]).write_durable(0, disk.contents(segments[-1])[:SECTOR])
@@ -85,8 +82,7 @@ def test_a_segments_last_batch_at_the_beginning_of_the_oldest() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
-        storage.append([accepted(slot, b"v" * 200)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 200)])
     take_snapshot(storage, 20)
     oldest = next(name for name in disk.names() if name.startswith("log-"))
     assert oldest != "log-0000000001"
@@ -101,12 +97,9 @@ def test_records_of_another_batch_are_not_saved_from_a_damaged_one() -> None:
     """
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([accepted(1, b"old"), accepted(2, b"v" * 600)])
-    storage.sync()
-    storage.append([accepted(1, b"new", Ballot(2, 1))])
-    storage.sync()
-    storage.append([accepted(slot, b"x" * 300, Ballot(2, 1)) for slot in (3, 4, 5)])
-    storage.sync()
+    storage.sync([accepted(1, b"old"), accepted(2, b"v" * 600)])
+    storage.sync([accepted(1, b"new", Ballot(2, 1))])
+    storage.sync([accepted(slot, b"x" * 300, Ballot(2, 1)) for slot in (3, 4, 5)])
     first = "log-0000000001"
     newest = 3 * SECTOR
     batch = batches.read(disk.contents(first), newest)
@@ -126,11 +119,9 @@ def test_a_snapshot_that_is_gone_with_what_it_covered() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
     for _ in range(40):  # promises alone, into segments of their own
-        storage.append([Promised(Ballot(2, 1))])
-        storage.sync()
+        storage.sync([Promised(Ballot(2, 1))])
     take_snapshot(storage, 39)
     assert "log-0000000001" not in disk.names()
     disk.remove("snapshot")
@@ -143,8 +134,7 @@ def test_what_does_not_tell_its_promise_names_its_file() -> None:
     """Whoever is to replace a disk wants to know where to look."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     disk.open("log-0000000001").write_durable(0, b"\xff" * SECTOR)
     assert "log-0000000001" in (reopen(disk).recovered.rot or "")
 
@@ -160,12 +150,10 @@ def test_a_directory_of_an_earlier_moment_is_that_moment() -> None:
     """
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(1, 1)), accepted(1)])
-    storage.sync()
+    storage.sync([Promised(Ballot(1, 1)), accepted(1)])
     earlier = disk.clone(random.Random(0))
     then = view_of(open_storage(earlier.clone(random.Random(0))))
-    storage.append([Promised(Ballot(5, 2)), accepted(2)])
-    storage.sync()
+    storage.sync([Promised(Ballot(5, 2)), accepted(2)])
     storage = open_storage(earlier)
     assert view_of(storage) == then
     assert storage.recovered.rot is None
@@ -206,8 +194,7 @@ def test_an_empty_directory_is_nobody() -> None:
     """All files gone, the directory itself still there: it opens as new, and it is for the group to know its id."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(3, 1)), accepted(1)])
-    storage.sync()
+    storage.sync([Promised(Ballot(3, 1)), accepted(1)])
     disk.kill()
     for name in disk.names():
         disk.remove(name)

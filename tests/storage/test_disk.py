@@ -36,8 +36,7 @@ def test_the_same_storage_on_a_real_directory(tmp_path: Path) -> None:
     storage.format(INCARNATION)
     storage.form(b"formation")
     for slot in range(1, 200):
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
         storage.prepare()
     take_snapshot(storage, 150, b"contents" * 1000)
     storage.close()
@@ -57,8 +56,7 @@ def test_a_snapshot_costs_no_descriptor_for_good(tmp_path: Path) -> None:
     gc.collect()  # what earlier tests have left open
     used = []
     for slot in range(1, 5):
-        storage.append([accepted(slot)])
-        storage.sync()
+        storage.sync([accepted(slot)])
         take_snapshot(storage, slot)
         used.append(len([*Path("/dev/fd").iterdir()]))
     storage.close()
@@ -122,7 +120,7 @@ def test_what_was_acknowledged_survives_kill_minus_nine(tmp_path: Path) -> None:
         "storage.identity or storage.format(b'i' * 16);"
         "slot = max([storage.recovered.durable.snapshot_slot] + [e.slot for e in storage.recovered.durable.entries])\n"
         "while True:\n"
-        "    slot += 1; storage.append([accepted(slot)]); storage.sync(); print(slot, flush=True); storage.prepare()\n"
+        "    slot += 1; storage.sync([accepted(slot)]); print(slot, flush=True); storage.prepare()\n"
         "    slot % 50 or take_snapshot(storage, slot - 10)\n"
     )
     acknowledged = 0
@@ -177,8 +175,7 @@ def test_batches_are_read_back_however_they_were_written(tmp_path: Path, way: st
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
     for number, value in enumerate(values, 1):
-        storage.append([accepted(number, value)])
-        storage.sync()
+        storage.sync([accepted(number, value)])
     storage.close()
     storage = open_directory(tmp_path)
     assert view_of(storage).entries == tuple(accepted(number, value) for number, value in enumerate(values, 1))
@@ -249,8 +246,7 @@ def test_what_is_durable_was_synced_by_name(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(os, "pwrite", written)
     monkeypatch.setattr(os, "pwritev", lambda descriptor, data, at, _: written(descriptor, b"".join(data), at))
     monkeypatch.setattr(real, "_sync_file", synced)
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     assert not unsynced
     storage.close()
 
@@ -261,8 +257,7 @@ def test_short_writes_are_carried_on(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: write(fd, bytes(data)[:700], at))
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
-    storage.append([accepted(1, b"v" * 5000)])
-    storage.sync()
+    storage.sync([accepted(1, b"v" * 5000)])
     storage.close()
     monkeypatch.undo()
     storage = open_directory(tmp_path)
@@ -283,10 +278,9 @@ def test_an_error_of_the_system_ends_it(tmp_path: Path, monkeypatch: pytest.Monk
 
     monkeypatch.setattr(os, "pwritev", fail)
     monkeypatch.setattr(os, "pwrite", fail)
-    storage.append([accepted(1)])
     for _ in range(3):
         with pytest.raises(StorageFailed, match=os.strerror(code)):
-            storage.sync()
+            storage.sync([accepted(1)])
     assert len(calls) == 1
     storage.close()
 

@@ -39,11 +39,10 @@ def test_a_failure_names_its_folder(what: str, monkeypatch: pytest.MonkeyPatch) 
 
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk) if what != "Making the first files" else Storage.open(disk)
-    storage.append([Promised(Ballot(7, 1))]) if what == "Writing the log" else None
     work = {
         "Making the first files": lambda: storage.format(bytes(16)),
         "Beginning a snapshot": lambda: take_snapshot(storage, 1),
-        "Writing the log": storage.sync,
+        "Writing the log": lambda: storage.sync([Promised(Ballot(7, 1))]),
     }
     monkeypatch.setattr(SimulatedDisk, "create", full)
     monkeypatch.setattr(SimulatedFile, "write_durable", full)

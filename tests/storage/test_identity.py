@@ -29,11 +29,11 @@ def put(disk: SimulatedDisk, name: str, data: bytes) -> None:
 def test_an_empty_directory_is_nobody(disk: SimulatedDisk) -> None:
     """Nothing is written and nothing drawn until somebody says which incarnation it is."""
     storage = open_storage(disk)
-    assert storage.recovered.identity is None
+    assert storage.identity is None
     assert storage.recovered.rot is None
     assert disk.names() == []
     with pytest.raises(StorageFailed, match="not formatted"):
-        storage.append([accepted(1)])
+        storage.sync([accepted(1)])
 
 
 def test_formatted_then_formed(disk: SimulatedDisk) -> None:
@@ -44,8 +44,8 @@ def test_formatted_then_formed(disk: SimulatedDisk) -> None:
     storage = reopen(disk)
     storage.form(b"first")
     storage.form(b"second")
-    assert storage.identity == storage.recovered.identity == Identity(INCARNATION, b"second")
-    assert reopen(disk).recovered.identity == Identity(INCARNATION, b"second")
+    assert storage.identity == Identity(INCARNATION, b"second")
+    assert reopen(disk).identity == Identity(INCARNATION, b"second")
 
 
 def test_old_or_new_at_every_moment() -> None:
@@ -93,8 +93,7 @@ def test_files_of_others_in_our_directory_do_no_harm(disk: SimulatedDisk) -> Non
     put(disk, ".hidden", b"")
     storage = formatted(disk)
     put(disk, "letter.txt", b"Dear Sir")
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     assert len(reopen(disk).recovered.durable.entries) == 1
     assert disk.contents("letter.txt") == b"Dear Sir"
 
@@ -119,8 +118,7 @@ def test_a_damaged_identity_is_refused(disk: SimulatedDisk, damage: bytes) -> No
 def test_a_lost_identity_is_not_a_new_replica(disk: SimulatedDisk) -> None:
     """Formatting again would forget what was promised."""
     storage = formatted(disk)
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     disk.remove("identity")
     with pytest.raises(StorageRefused, match="log, but its identity file is missing"):
         reopen(disk)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import random
 import threading
@@ -33,13 +34,11 @@ def segments(disk: SimulatedDisk) -> list[str]:
 
 
 def test_a_batch_is_one_write_and_one_sync() -> None:
-    """Whatever was appended since the last sync: the price of a sync is paid once."""
+    """However many records it has: the price of a sync is paid once."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(1, 1)), accepted(1)])
-    storage.append([accepted(2), ChosenTo(1)])
     before = disk.operations
-    storage.sync()
+    storage.sync([Promised(Ballot(1, 1)), accepted(1), accepted(2), ChosenTo(1)])
     assert disk.operations == before + 2
     view = view_of(reopen(disk))
     assert view.promised == Ballot(1, 1)
@@ -51,9 +50,7 @@ def test_a_sync_without_anything_to_write_costs_nothing() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     before = disk.operations
-    storage.sync()
-    storage.append([])
-    storage.sync()
+    storage.sync([])
     assert disk.operations == before
 
 
@@ -61,17 +58,14 @@ def test_what_is_chosen_rides_along() -> None:
     """Nobody waits for it, so it makes no batch; the next one carries it."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([accepted(1), accepted(2)])
-    storage.sync()
+    storage.sync([accepted(1), accepted(2)])
     before = disk.operations
-    storage.append([ChosenTo(2)])
-    storage.sync()
+    storage.sync([ChosenTo(2)])
     assert disk.operations == before
     assert reopen(disk).recovered.durable.chosen == 0
     storage = reopen(disk)
-    storage.append([ChosenTo(2)])
-    storage.append([accepted(3)])
-    storage.sync()
+    storage.sync([ChosenTo(2)])
+    storage.sync([accepted(3)])
     assert reopen(disk).recovered.durable.chosen == 2
 
 
@@ -79,40 +73,29 @@ def test_the_latest_value_of_a_slot_wins() -> None:
     """Within a batch, and from batch to batch."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([accepted(1, b"a"), accepted(2, b"b"), accepted(1, b"c", Ballot(2, 2))])
-    storage.sync()
+    storage.sync([accepted(1, b"a"), accepted(2, b"b"), accepted(1, b"c", Ballot(2, 2))])
     assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"b"))
     storage = reopen(disk)
-    storage.append([accepted(2, b"d", Ballot(3, 1))])
-    storage.sync()
+    storage.sync([accepted(2, b"d", Ballot(3, 1))])
     assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"d", Ballot(3, 1)))
-
-
-def test_not_synced_is_not_there() -> None:
-    """Append alone writes nothing: a batch exists as a whole or not at all."""
-    disk = SimulatedDisk(random.Random(0))
-    storage = formatted(disk)
-    storage.append([accepted(1)])
-    storage.close()
-    assert view_of(reopen(disk)).entries == ()
 
 
 def test_our_own_mistakes_are_asserted() -> None:
     """A gap in the log, a promise that goes down, two syncs at a time: each would be silent loss later."""
     storage = formatted(SimulatedDisk(random.Random(0)))
-    storage.append([Promised(Ballot(3, 1))])
+    storage.sync([Promised(Ballot(3, 1))])
     with pytest.raises(AssertionError, match="gap"):
-        storage.append([accepted(2)])
+        storage.sync([accepted(2)])
     with pytest.raises(AssertionError, match="below the promised"):
-        storage.append([Promised(Ballot(2, 9))])
+        storage.sync([Promised(Ballot(2, 9))])
     with pytest.raises(AssertionError):
-        storage.append([accepted(0)])
+        storage.sync([accepted(0)])
     with pytest.raises(AssertionError):
-        storage.append(["what is this"])  # type: ignore[list-item]
+        storage.sync(["what is this"])  # type: ignore[list-item]
 
 
-def test_appending_goes_on_during_a_sync_and_a_second_sync_is_a_mistake() -> None:
-    """The shell gathers the next batch while a thread waits for the disk."""
+def test_a_second_sync_at_the_same_time_is_a_mistake() -> None:
+    """It is refused, and harms neither the sync under way nor the next."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     under_way, go_on = threading.Event(), threading.Event()
@@ -122,46 +105,21 @@ def test_appending_goes_on_during_a_sync_and_a_second_sync_is_a_mistake() -> Non
         under_way.set()
         assert go_on.wait(10)
 
-    storage.append([accepted(1)])
     disk.observer = wait_here
-    worker = threading.Thread(target=storage.sync)
+    worker = threading.Thread(target=storage.sync, args=([accepted(1)],))
     worker.start()
     assert under_way.wait(10)
-    storage.append([accepted(2)])
     with pytest.raises(AssertionError, match="two syncs"):
-        storage.sync()
+        storage.sync([accepted(2)])
     go_on.set()
     worker.join()
     assert view_of(open_storage(_copy(disk))).entries == (accepted(1),)
-    storage.sync()
+    storage.sync([accepted(2)])
     assert view_of(reopen(disk)).entries == (accepted(1), accepted(2))
 
 
 def _copy(disk: SimulatedDisk) -> SimulatedDisk:
     return disk.clone(random.Random(0))
-
-
-def test_no_record_is_lost_between_two_threads() -> None:
-    """Every append lands in exactly the batch under way or the next, however the threads interleave."""
-    disk = SimulatedDisk(random.Random(0))
-    storage = Storage.open(disk, segment_bytes=1 << 20)
-    storage.format(INCARNATION)
-    done = threading.Event()
-
-    def keep_syncing() -> None:
-        while not done.is_set():
-            storage.sync()
-
-    worker = threading.Thread(target=keep_syncing)
-    worker.start()
-    try:
-        for slot in range(1, 5001):
-            storage.append([accepted(slot)])
-    finally:
-        done.set()
-        worker.join()
-    storage.sync()
-    assert len(view_of(reopen(disk)).entries) == 5000
 
 
 # --- segments ---------------------------------------------------------------------------------------------------------
@@ -183,8 +141,7 @@ def test_a_segment_made_ahead_leaves_nothing_to_zero() -> None:
         while storage.prepare():
             pass
         before = disk.operations
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
         assert disk.operations == before + 2
     assert storage.log_bytes > SEGMENT_BYTES
 
@@ -197,8 +154,7 @@ def test_the_next_segment_is_due_once_half_of_the_last_is_used() -> None:
     slot = prepared = 0
     while len(segments(disk)) < 4:
         slot += 1
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
         if storage.segment_due:
             storage.close()
             storage = Storage.open(disk, segment_bytes=SEGMENT_BYTES)
@@ -220,12 +176,9 @@ def test_a_segment_is_made_by_one_thread_at_a_time(first: str) -> None:
     for moment in itertools.count():
         disk = SimulatedDisk(random.Random(moment))
         storage = formatted(disk)
-        for slot in (1, 2):
-            storage.append([accepted(slot, b"x" * 3_600)])
-            if slot == 1:
-                storage.sync()
-        storage.append([accepted(3, b"y" * 3_600)])  # it needs the next segment
-        calls = [storage.prepare, storage.sync]
+        storage.sync([accepted(1, b"x" * 3_600)])
+        large = [accepted(2, b"x" * 3_600), accepted(3, b"y" * 3_600)]  # it needs the next segment
+        calls = [storage.prepare, functools.partial(storage.sync, large)]
         beside = threading.Thread(target=calls[first == "prepare"])
         left = moment
 
@@ -243,9 +196,7 @@ def test_a_segment_is_made_by_one_thread_at_a_time(first: str) -> None:
         if left >= 0:
             break
         beside.join()
-        storage.sync()
-        storage.append([accepted(4)])
-        storage.sync()
+        storage.sync([accepted(4)])
         assert [told.slot for told in view_of(reopen(disk)).entries] == [1, 2, 3, 4]
         moments += 1
     assert moments >= 4
@@ -261,13 +212,10 @@ def test_making_a_segment_is_sliced() -> None:
         sizes.append(len(disk.contents("log.next")))
     assert sizes == [ZEROING_SLICE_BYTES, 2 * ZEROING_SLICE_BYTES]
     assert len(disk.contents("log-0000000002")) == 3 * ZEROING_SLICE_BYTES
-    storage.append([accepted(1, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
-    storage.sync()
+    storage.sync([accepted(1, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
     assert storage.prepare()
-    storage.append([accepted(2, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
-    storage.sync()
-    storage.append([accepted(3, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
-    storage.sync()
+    storage.sync([accepted(2, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
+    storage.sync([accepted(3, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
     assert len(view_of(reopen(disk)).entries) == 3
 
 
@@ -291,10 +239,8 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own(prepared: bool) -> No
     while prepared and storage.prepare():
         pass
     large = random.Random(1).randbytes(5 * SEGMENT_BYTES)
-    storage.append([accepted(1), accepted(2, large)])
-    storage.sync()
-    storage.append([accepted(3)])
-    storage.sync()
+    storage.sync([accepted(1), accepted(2, large)])
+    storage.sync([accepted(3)])
     assert view_of(reopen(disk)).entries == (accepted(1), accepted(2, large), accepted(3))
 
 
@@ -318,11 +264,9 @@ def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
     """Whatever was dropped, the newest batch says what was promised."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(9, 2))])
-    storage.sync()
+    storage.sync([Promised(Ballot(9, 2))])
     for slot in range(1, 101):
-        storage.append([accepted(slot, b"v" * 200)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 200)])
     many = len(segments(disk))
     assert many >= 7
     take_snapshot(storage, 50)
@@ -333,8 +277,7 @@ def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
     view = view_of(storage)
     assert view.promised == Ballot(9, 2)
     assert view.entries == ()
-    storage.append([accepted(101)])
-    storage.sync()
+    storage.sync([accepted(101)])
     assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
@@ -343,8 +286,7 @@ def test_dropping_goes_on_where_it_was_cut_short() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 101):
-        storage.append([accepted(slot, b"v" * 200)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 200)])
     writer = storage.begin_snapshot(header(100))
     many = len(segments(disk))
     while storage.snapshot is None:
@@ -362,8 +304,7 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
     storage.format(INCARNATION)
     ballot, most = Ballot(1, 1), 0
     for first in range(1, 1_000_001, 500):
-        storage.append([Entry(slot, ballot, 1, b"twenty bytes of data") for slot in range(first, first + 500)])
-        storage.sync()
+        storage.sync([Entry(slot, ballot, 1, b"twenty bytes of data") for slot in range(first, first + 500)])
         storage.prepare()
         if first % 20_000 == 1:
             take_snapshot(storage, first)
@@ -371,7 +312,6 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
     assert most < 3 * 1024 * 1024
     assert storage._log is not None
     assert len(storage._log._segments) < 10
-    assert not storage._log._pending
     recovered = view_of(reopen(disk))
     assert recovered.entries[-1].slot == 1_000_000
 
@@ -423,4 +363,4 @@ def test_a_closed_storage_refuses() -> None:
     storage = formatted(SimulatedDisk(random.Random(0)))
     storage.close()
     with pytest.raises(StorageFailed, match="not open"):
-        storage.append([accepted(1)])
+        storage.sync([accepted(1)])

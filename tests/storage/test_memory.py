@@ -24,12 +24,11 @@ def test_the_same_door(real: type, memory: type) -> None:
 
 def test_it_keeps_its_identity_and_no_log() -> None:
     storage = MemoryStorage()
-    assert storage.recovered == (None, Durable(), None, None)
+    assert storage.recovered == (Durable(), None)
     storage.format(b"i" * 16)
     storage.form(b"formation")
     assert storage.identity == Identity(b"i" * 16, b"formation")
-    storage.append([accepted(1)])
-    storage.sync()
+    storage.sync([accepted(1)])
     assert not storage.prepare()
     assert storage.log_bytes == 0
     storage.close()

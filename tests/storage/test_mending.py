@@ -5,9 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import threading
-
-import pytest
 
 from replicas.paxos.values import Ballot, Entry, EntryKind, Promised
 from replicas.storage import Storage, batches
@@ -15,7 +12,7 @@ from replicas.storage.files import SECTOR
 from replicas.storage.repair import _remove_after
 from replicas.storage.segments import segment_indexes, segment_name
 from tests.sim.disk import PowerCut, SimulatedDisk
-from tests.storage.support import accepted, formatted, open_storage, reopen, take_snapshot
+from tests.storage.support import accepted, formatted, reopen, take_snapshot
 
 LARGE = b"x" * 3_500
 """Two batches of this fill a segment."""
@@ -29,34 +26,8 @@ def until(storage: Storage, disk: SimulatedDisk, segment: int, slot: int, value:
     """Entries, each in its batch, until one stands in that segment; the last slot."""
     while segments(disk)[-1] < segment:
         slot += 1
-        storage.append([accepted(slot, value)])
-        storage.sync()
+        storage.sync([accepted(slot, value)])
     return slot
-
-
-@pytest.mark.parametrize("before", [[], [Promised(Ballot(2, 1))], [accepted(1)]])
-def test_a_promise_that_comes_during_a_sync_is_written_by_the_next(before: list[object]) -> None:
-    """Alone, as after a Prepare: the sync under way has begun without it."""
-    disk = SimulatedDisk(random.Random(0))
-    storage = formatted(disk)
-    under_way, go_on = threading.Event(), threading.Event()
-
-    def wait_here() -> None:
-        disk.observer = None
-        under_way.set()
-        assert go_on.wait(10)
-
-    storage.append([*before, Promised(Ballot(3, 1))])  # type: ignore[list-item]
-    disk.observer = wait_here
-    worker = threading.Thread(target=storage.sync)
-    worker.start()
-    assert under_way.wait(10)
-    storage.append([Promised(Ballot(4, 2))])
-    go_on.set()
-    worker.join()
-    storage.sync()
-    disk.crash()
-    assert open_storage(disk).recovered.durable.promised == Ballot(4, 2)
 
 
 def test_segments_are_removed_so_that_no_gap_is_left_whenever_the_power_goes() -> None:
@@ -83,8 +54,7 @@ def test_what_stands_for_a_doubtful_batch_stays_until_a_snapshot_covers_it() -> 
         disk = SimulatedDisk(random.Random(0))
         storage = formatted(disk)
         last = until(storage, disk, 3, 0, LARGE)
-        storage.append([accepted(last + 1, b"saved"), accepted(last + 2, b"y" * 900), accepted(last + 3, b"y" * 900)])
-        storage.sync()
+        storage.sync([accepted(last + 1, b"saved"), accepted(last + 2, b"y" * 900), accepted(last + 3, b"y" * 900)])
         name = segment_name(segments(disk)[-1])
         start = disk.contents(name).index(b"saved")
         disk.flip(name, start + 600)
@@ -113,8 +83,7 @@ def test_a_batch_that_stands_where_the_one_before_it_should_is_rot() -> None:
         [accepted(3, value, Ballot(2, 1))],
         [Promised(Ballot(3, 1))],
     ):
-        storage.append(records)
-        storage.sync()
+        storage.sync(records)
     take_snapshot(storage, 2)
     assert segments(disk) == [2, 3]
     name = segment_name(2)

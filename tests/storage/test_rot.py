@@ -20,12 +20,9 @@ def small_log() -> tuple[SimulatedDisk, dict[int, Entry]]:
     """Three acknowledged batches: small, of many sectors, and a last one of three records in two sectors."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(1, 1)), accepted(1, b"one")])
-    storage.sync()
-    storage.append([Promised(Ballot(2, 1)), accepted(2, b"two" * 300, Ballot(2, 1)), accepted(1, b"new", Ballot(2, 1))])
-    storage.sync()
-    storage.append([Promised(Ballot(3, 2)), *(accepted(slot, b"x" * 150, Ballot(3, 2)) for slot in (3, 4, 5))])
-    storage.sync()
+    storage.sync([Promised(Ballot(1, 1)), accepted(1, b"one")])
+    storage.sync([Promised(Ballot(2, 1)), accepted(2, b"two" * 300, Ballot(2, 1)), accepted(1, b"new", Ballot(2, 1))])
+    storage.sync([Promised(Ballot(3, 2)), *(accepted(slot, b"x" * 150, Ballot(3, 2)) for slot in (3, 4, 5))])
     entries = {told.slot: told for told in reopen(disk).recovered.durable.entries}
     assert len(entries) == 5
     return disk, entries
@@ -114,8 +111,7 @@ def test_rot_in_an_older_segment_and_a_missing_one() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 60):
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
     segments = [name for name in disk.names() if name.startswith("log-")]
     assert len(segments) >= 4
     for name in segments[:-1]:
@@ -148,8 +144,7 @@ def test_a_segment_of_another_log() -> None:
         disk = SimulatedDisk(random.Random(0))
         storage = formatted(disk)
         for slot in range(1, 14):
-            storage.append([accepted(slot, value)])
-            storage.sync()
+            storage.sync([accepted(slot, value)])
             disks.append(disk.clone(random.Random(0)))
     second = "log-0000000002"
     ours = next(disk for disk in disks if second in disk.names())
@@ -174,8 +169,7 @@ def test_the_oldest_segment_is_gone_and_no_snapshot_covers_it() -> None:
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 60):
-        storage.append([accepted(slot, b"v" * 300)])
-        storage.sync()
+        storage.sync([accepted(slot, b"v" * 300)])
     disk.remove(FIRST)
     assert "slot 1 is missing" in (reopen(disk).recovered.rot or "")
 
@@ -193,8 +187,8 @@ def test_a_rotten_replica_says_so_and_does_nothing() -> None:
         "This replica takes no part until it is replaced."
     )
     for attempt in (
-        lambda: storage.append([accepted(6)]),
-        storage.sync,
+        lambda: storage.sync([accepted(6)]),
+        lambda: storage.sync([]),
         storage.prepare,
         lambda: storage.begin_snapshot(header(1)),
         lambda: storage.form(b"x"),
@@ -232,15 +226,13 @@ def test_doubt_lasts_until_the_slot_is_accepted_anew() -> None:
         assert durable.doubtful == {4, 5}, restart
         disk.kill()
     storage = reopen(disk)
-    storage.append([accepted(4, b"anew", Ballot(5, 1))])
-    storage.sync()
+    storage.sync([accepted(4, b"anew", Ballot(5, 1))])
     storage = reopen(disk)
     durable = storage.recovered.durable
     assert storage.recovered.rot is None
     assert durable.doubtful == {5}
     assert durable.entries == (entries[1], entries[2], entries[3], accepted(4, b"anew", Ballot(5, 1)))
-    storage.append([accepted(5, b"anew", Ballot(5, 1))])
-    storage.sync()
+    storage.sync([accepted(5, b"anew", Ballot(5, 1))])
     assert not reopen(disk).recovered.durable.doubtful
 
 
@@ -275,8 +267,7 @@ def test_writing_doubt_down_can_be_cut_short() -> None:
             assert storage.recovered.rot is None
             assert storage.recovered.durable.doubtful == {4, 5}
             assert storage.recovered.durable.entries == (entries[1], entries[2], entries[3])
-            storage.append([accepted(4, b"anew"), accepted(5, b"anew"), accepted(6, b"more")])
-            storage.sync()
+            storage.sync([accepted(4, b"anew"), accepted(5, b"anew"), accepted(6, b"more")])
             world.crash()
             durable = open_storage(world).recovered.durable
             assert not durable.doubtful
@@ -293,8 +284,7 @@ def test_damage_of_the_replacement_is_found() -> None:
     world = world_of(disk)
     world.flip(second, 300)
     assert open_storage(world).recovered.durable.doubtful == {4, 5}
-    storage.append([accepted(4), accepted(5)])
-    storage.sync()
+    storage.sync([accepted(4), accepted(5)])
     disk.flip(second, 300)
     assert reopen(disk).recovered.rot is not None
 
@@ -303,10 +293,8 @@ def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
     """Consensus wants its entries without a gap: an older record, or else a no-op under no ballot, stands there."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([accepted(slot, b"old" * 50) for slot in range(1, 6)] + [ChosenTo(4)])
-    storage.sync()
-    storage.append([accepted(slot, b"new" * 50, Ballot(2, 1)) for slot in (3, 4)])
-    storage.sync()
+    storage.sync([accepted(slot, b"old" * 50) for slot in range(1, 6)] + [ChosenTo(4)])
+    storage.sync([accepted(slot, b"new" * 50, Ballot(2, 1)) for slot in (3, 4)])
     start, _ = last_batch(disk)
     disk.flip(FIRST, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 20)
     for _ in range(2):  # the second time the log itself says that they are in doubt
@@ -317,15 +305,13 @@ def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
         assert durable.entries[2] == accepted(3, b"old" * 50)
         assert durable.chosen == 2  # not 4: what was chosen in 3 and 4 is not to be had any more
     take_snapshot(storage, 5)
-    storage.append([accepted(slot, b"x" * 150) for slot in (6, 7)])
-    storage.sync()
+    storage.sync([accepted(slot, b"x" * 150) for slot in (6, 7)])
     name = max(name for name in disk.names() if name.startswith("log-") and disk.contents(name).strip(b"\0"))
     start, _ = last_batch(disk, name)
     disk.flip(name, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 20)
     storage = reopen(disk)
     assert storage.recovered.durable.doubtful == {6, 7}
-    storage.append([accepted(7)])
-    storage.sync()
+    storage.sync([accepted(7)])
     durable = reopen(disk).recovered.durable
     assert durable.doubtful == {6}
     assert durable.entries == (Entry(6, NO_BALLOT, EntryKind.NOOP, b""), accepted(7))
@@ -337,8 +323,7 @@ def test_a_promise_alone_is_never_in_doubt() -> None:
     """
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
-    storage.append([Promised(Ballot(7, 3))])
-    storage.sync()
+    storage.sync([Promised(Ballot(7, 3))])
     for offset in range(SECTOR):
         world = world_of(disk)
         world.flip(FIRST, offset, 0x55)
@@ -379,10 +364,9 @@ def test_a_value_that_looks_like_the_log_proves_nothing() -> None:
         world = SimulatedDisk(random.Random(0))
         storage = Storage.open(world, segment_bytes=64 * SECTOR)
         storage.format(b"i" * 16)
-        storage.append(
+        storage.sync(
             [accepted(1, bytes(shift) + b"".join(forged[at + 8 : at + SECTOR] for at in range(0, len(forged), SECTOR)))]
         )
-        storage.sync()
         assert reopen(world).recovered.rot is None
         world.kill()
         world.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never reached
@@ -426,8 +410,7 @@ def full_segments(disk: SimulatedDisk, storage: Storage) -> int:
     slot = 0
     while len(segments(disk)) < 3:
         slot += 1
-        storage.append([accepted(slot, b"x" * 900)])
-        storage.sync()
+        storage.sync([accepted(slot, b"x" * 900)])
     return slot
 
 
@@ -441,8 +424,7 @@ def test_a_drop_that_is_cut_short_may_leave_what_was_replaced_as_the_oldest() ->
         disk.flip(opened, batches.STAMP_BYTES + batches.HEADER_BYTES + 100)
         storage = reopen(disk)
         assert storage.recovered.durable.doubtful == {last}
-        storage.append([Promised(Ballot(2, 1)), accepted(last, b"anew", Ballot(2, 1)), accepted(last + 1)])
-        storage.sync()
+        storage.sync([Promised(Ballot(2, 1)), accepted(last, b"anew", Ballot(2, 1)), accepted(last + 1)])
         disk.cut_power_after = moment
         try:
             take_snapshot(storage, last)
@@ -463,8 +445,7 @@ def test_a_strange_sector_in_a_batch_that_was_replaced_is_no_rot_of_what_came_be
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     last = full_segments(disk, storage) + 1
-    storage.append([accepted(last, b"y" * 900)])
-    storage.sync()
+    storage.sync([accepted(last, b"y" * 900)])
     name = segments(disk)[-1]
     start, end = last_batch(disk, name)
     contents = disk.contents(name)
@@ -473,8 +454,7 @@ def test_a_strange_sector_in_a_batch_that_was_replaced_is_no_rot_of_what_came_be
         disk.flip(name, start + SECTOR + at, contents[start + SECTOR + at] ^ contents[SECTOR + at])
     storage = reopen(disk)
     assert storage.recovered.durable.doubtful == {last}
-    storage.append([accepted(last, b"anew", Ballot(2, 1)), accepted(last + 1)])
-    storage.sync()
+    storage.sync([accepted(last, b"anew", Ballot(2, 1)), accepted(last + 1)])
     take_snapshot(storage, last - 2)
     assert segments(disk)[0] == name
     recovered = reopen(disk).recovered

@@ -127,8 +127,7 @@ def test_installing_keeps_the_promise_and_what_is_above(disk: SimulatedDisk) -> 
     still.
     """
     storage = formatted(disk)
-    storage.append([Promised(Ballot(4, 2)), *(accepted(slot) for slot in range(1, 9))])
-    storage.sync()
+    storage.sync([Promised(Ballot(4, 2)), *(accepted(slot) for slot in range(1, 9))])
     announced = take_snapshot(MemoryStorage(), 5, b"contents")
     writer = storage.receive_snapshot(announced)
     writer.write(b"contents")
@@ -142,11 +141,9 @@ def test_installing_keeps_the_promise_and_what_is_above(disk: SimulatedDisk) -> 
 def test_the_log_goes_on_above_an_installed_snapshot(disk: SimulatedDisk) -> None:
     """A replica that was far behind has no entries between."""
     storage = formatted(disk)
-    storage.append([accepted(1), accepted(2)])
-    storage.sync()
+    storage.sync([accepted(1), accepted(2)])
     take_snapshot(storage, 100)
-    storage.append([accepted(101)])
-    storage.sync()
+    storage.sync([accepted(101)])
     assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
@@ -191,7 +188,7 @@ def test_what_the_disk_did_not_keep_is_noticed_before_it_counts(disk: SimulatedD
     with pytest.raises(StorageFailed, match="did not keep"):
         writer.finish()
     with pytest.raises(StorageFailed):
-        storage.append([accepted(1)])
+        storage.sync([accepted(1)])
     assert view_of(reopen(disk)).snapshot == (3, b"before")
 
 
@@ -216,8 +213,7 @@ def test_the_one_before_stays_until_the_new_one_is_durable() -> None:
 def test_recovered_entries_are_let_go_of(disk: SimulatedDisk) -> None:
     """What consensus has taken over is not kept twice for ever."""
     storage = formatted(disk)
-    storage.append([accepted(slot) for slot in range(1, 100)])
-    storage.sync()
+    storage.sync([accepted(slot) for slot in range(1, 100)])
     storage = reopen(disk)
     assert len(storage.recovered.durable.entries) == 99
     take_snapshot(storage, 99)

@@ -67,8 +67,8 @@ def _goes_on(package: ModuleType, story: Story) -> str | None:
     storage, ops = story.storage, len(story.disk.ops)
     header = package.SnapshotHeader(10_000, None, 0, b"", Ballot(0, 0))
     attempts = {
-        "append": lambda: storage.append([Promised(Ballot(10_000, 1))]),
-        "sync": storage.sync,
+        "sync": lambda: storage.sync([Promised(Ballot(10_000, 1))]),
+        "an empty sync": lambda: storage.sync([]),
         "prepare": storage.prepare,
         "form": lambda: storage.form(b"formation"),
         "begin_snapshot": lambda: storage.begin_snapshot(header),

@@ -41,7 +41,7 @@ class Outcome(NamedTuple):
         if recovered.rot is not None:
             assert not recovered.durable.entries, "a rotten replica shows entries"
             return cls(rot=recovered.rot)
-        durable, header = recovered.durable, recovered.snapshot
+        durable, header = recovered.durable, storage.snapshot
         snapshot = None
         if header is not None:
             snapshot = (header.slot, storage.read_snapshot(0, 1 << 20))
@@ -58,7 +58,7 @@ class Outcome(NamedTuple):
         first = durable.snapshot_slot + 1
         assert [told.slot for told in durable.entries] == list(range(first, first + len(durable.entries)))
         assert durable.chosen < min(durable.doubtful, default=durable.chosen + 1), "what is in doubt counts as chosen"
-        view = View(recovered.identity, durable.promised, snapshot, durable.entries)
+        view = View(storage.identity, durable.promised, snapshot, durable.entries)
         return cls(None, None, view, durable.doubtful, durable.chosen)
 
 

@@ -156,8 +156,9 @@ PLANTED: Final = (
             "WriteAheadLog.write",
             "replaces",
             (
-                "min max: first, last = min(pending, default=0), max(pending, default=0); promised = (0, 0) if "
-                "pending else promised"
+                "encode: sectors, chain = batches.encode(body, count, number=self._number + 1, segment=segment.index, "
+                "promised=(0, 0) if entries else self._promised, chosen=self._chosen, first=first, last=last, "
+                "previous=self._chain)"
             ),
         ),
         ("LogState.keep", "replaces", "promised: self.promised = header.promised"),

@@ -137,8 +137,7 @@ class RotSearch:
         storage = self.package.Storage.open(disk, segment_bytes=SEGMENT_BYTES)
         ballot = Ballot(outcome.view.promised.round + 1, 1)
         written = {slot: Entry(slot, ballot, 1, b"again") for slot in sorted(outcome.doubtful)}
-        storage.append([Promised(ballot), *written.values()])
-        storage.sync()
+        storage.sync([Promised(ballot), *written.values()])
         storage.close()
         _, again, _ = opened(self.package, disk.files())
         if not isinstance(again, Outcome) or again.doubtful:

@@ -202,8 +202,7 @@ def go_on(storage: object, outcome: Outcome) -> Outcome:
     floor = view.snapshot[0] if view.snapshot is not None else 0
     last = max(outcome.doubtful, default=floor)
     entry = Entry(max(last, *(told.slot for told in view.entries), floor) + 1, LATER, 1, b"after the crash" * 50)
-    storage.append([Promised(LATER), entry])  # type: ignore[attr-defined]
-    storage.sync()  # type: ignore[attr-defined]
+    storage.sync([Promised(LATER), entry])  # type: ignore[attr-defined]  # type: ignore[attr-defined]
     entries = view.entries
     if not outcome.doubtful:
         return outcome._replace(view=view._replace(promised=LATER, entries=(*entries, entry)))

@@ -165,8 +165,7 @@ class Story:
         if self.luck.random() < 0.35:
             self.disk.during = self._on_another_thread
         with self.step(lambda model: model.told(records)):
-            self.storage.append(records)
-            self.storage.sync()
+            self.storage.sync(records)
         self.disk.during = None
 
     def _on_another_thread(self) -> None:
