@@ -38,6 +38,7 @@ from replicas.paxos.consensus import Output, Role, Timing
 from replicas.paxos.log import link
 from replicas.paxos.messages import PeerMessage
 from replicas.paxos.values import (
+    COMMAND,
     NO_BALLOT,
     Ballot,
     Configuration,
@@ -59,8 +60,6 @@ BATCH_ENTRIES: Final = 4096
 
 AWAITED_ELECTIONS: Final = 10
 """How many election timeouts the last leader is awaited if the log may have lost its end."""
-
-_COMMAND: Final = int(EntryKind.COMMAND)
 
 
 class DatabaseLog:
@@ -187,7 +186,7 @@ class DatabaseLog:
         batch, before = self._next, len(self._next)
         while values and self._next_bytes < BATCH_BYTES and len(batch) < BATCH_ENTRIES:
             value = values.popleft()
-            batch.append((_COMMAND, value))
+            batch.append((COMMAND, value))
             self._next_bytes += len(value)
         return self.last_proposed if len(batch) > before else None
 

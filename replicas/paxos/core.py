@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
@@ -35,6 +34,7 @@ from replicas.paxos.messages import (
 )
 from replicas.paxos.reads import Confirmations
 from replicas.paxos.values import (
+    COMMAND,
     NO_BALLOT,
     Ballot,
     Configuration,
@@ -46,8 +46,6 @@ from replicas.paxos.values import (
     encode_ballot,
     encode_configuration,
 )
-
-_COMMAND: Final = int(EntryKind.COMMAND)
 
 
 class Paxos:
@@ -70,7 +68,6 @@ class Paxos:
         self._obey(durable.configuration or configuration)
         self.ballot_in_force = NO_BALLOT  # the highest LEADS up to the floor, as far as it is known here
         self._timing = timing
-        self._luck = luck
         self._now_ms = now_ms
         self._acceptor = Acceptor(durable)
         self._log = self._acceptor.log
@@ -156,17 +153,6 @@ class Paxos:
     def chain(self) -> int:
         """The hash chain over everything chosen."""
         return self._log.chain
-
-    def chain_at(self, slot: int) -> int:
-        """The hash chain at a chosen slot that is kept, or at the one before the first kept: for a snapshot's
-        header.
-        """
-        return self._log.chain_at(slot)
-
-    @property
-    def first_kept(self) -> int:
-        """The first slot whose entry is still here."""
-        return self._log.first
 
     @property
     def wake_ms(self) -> int:
@@ -428,8 +414,7 @@ class Paxos:
         """Whether we have a live leader that is not the one who asks. Its own higher Prepare is always heard."""
         if transfer:
             return False
-        live = self.replica if self._leadership is not None else self._election.live_leader(self._now_ms)
-        return live is not None and live != source
+        return self.leader not in {None, source}
 
     def _on_pre_vote(self, source: int, message: PreVote) -> None:
         if message.ballot <= self._acceptor.promised or self._refuses(source, transfer=False):
@@ -503,38 +488,36 @@ class Paxos:
 
     # --- from role to role --------------------------------------------------------------------------------------------
 
-    def _stand_back(self) -> None:
-        """Lead no more, stand no more: follow whoever comes."""
+    def _leave_role(self) -> None:
         self.calm_until_ms = 0
         self._leadership, self.leads = None, False
         self._candidacy = None
         self._transferring = False
         self._output.failed += self._confirmations.drop()
+
+    def _stand_back(self) -> None:
+        """Become a follower, of whichever leader is heard next."""
+        self._leave_role()
         self._election.wait(self._now_ms)
 
-    def _candidate(self, candidacy: Candidacy) -> None:
-        self.calm_until_ms = 0
-        self._leadership, self.leads = None, False
-        self._transferring = False
-        self._output.failed += self._confirmations.drop()
-        self._candidacy = candidacy
+    def _become_candidate(self, ballot: Ballot, *, preparing: bool, transfer: bool) -> None:
+        self._leave_role()
+        self._candidacy = Candidacy(
+            replica=self.replica,
+            ballot=ballot,
+            configuration=self.configuration,
+            from_slot=self._log.chosen + 1,
+            preparing=preparing,
+            transfer=transfer,
+        )
         self._catch_up.stop()
-        election_ms = self._timing.election_ms
-        self._deadline_ms = self._now_ms + election_ms + int(election_ms * self._luck())
+        self._deadline_ms = self._now_ms + self._election.draw_timeout_ms()
         self._beat_ms = self._now_ms + self._timing.heartbeat_ms
 
     def _stand(self) -> None:
-        """Ask whether a candidacy would find a quorum, before anything is changed by it."""
+        """Ask whether a candidacy would find a quorum, before it changes any state."""
         ballot = self._next_ballot()
-        self._candidate(
-            Candidacy(
-                replica=self.replica,
-                ballot=ballot,
-                configuration=self.configuration,
-                from_slot=self._log.chosen + 1,
-                preparing=False,
-            )
-        )
+        self._become_candidate(ballot, preparing=False, transfer=False)
         self._output.send_now += [(member, PreVote(ballot)) for member in self._others()]
         self._advance()
 
@@ -544,19 +527,9 @@ class Paxos:
             return
         ballot = self._next_ballot()
         self._promise_at_least(ballot)
-        first = self._log.chosen + 1
-        self._candidate(
-            Candidacy(
-                replica=self.replica,
-                ballot=ballot,
-                configuration=self.configuration,
-                from_slot=first,
-                preparing=True,
-                transfer=transfer,
-            )
-        )
+        self._become_candidate(ballot, preparing=True, transfer=transfer)
         # Only when our own promise is durable: after a restart we propose above it, so no ballot is ever used twice.
-        self._send_promised(self._others(), Prepare(ballot, first, transfer))
+        self._send_promised(self._others(), Prepare(ballot, self._log.chosen + 1, transfer))
 
     def _advance(self) -> None:
         """Something arrived or reached the disk: whatever waited for it goes on."""
@@ -643,7 +616,7 @@ class Paxos:
         self._known = max(self._known, upto)
         configuration = self.configuration
         for entry in entries:
-            if entry.kind == _COMMAND:
+            if entry.kind == COMMAND:
                 continue
             if entry.kind == EntryKind.LEADS:
                 # A late re-proposal of an older LEADS takes nothing back.
@@ -753,7 +726,7 @@ class Paxos:
         if self._leadership is not None:
             self._tick_leader(self._leadership)
         elif self._candidacy is not None:
-            self._tick_candidate()
+            self._tick_candidate(self._candidacy)
         elif not self._is_member:
             self._tick_learner()
         else:
@@ -792,17 +765,15 @@ class Paxos:
         elif self._disk_hangs():
             self.hand_over()
 
-    def _tick_candidate(self) -> None:
+    def _tick_candidate(self, candidacy: Candidacy) -> None:
         if self._now_ms >= self._deadline_ms:
             self._stand_again()
         elif self._now_ms >= self._beat_ms:
             self._beat_ms = self._now_ms + self._timing.heartbeat_ms
-            self._ask_again()
+            self._ask_again(candidacy)
             self._advance()
 
-    def _ask_again(self) -> None:
-        candidacy = self._candidacy
-        assert candidacy is not None
+    def _ask_again(self, candidacy: Candidacy) -> None:
         for member, slot in candidacy.unanswered():
             if candidacy.preparing:
                 self._send_promised([member], Prepare(candidacy.ballot, slot, candidacy.transfer))

@@ -17,12 +17,13 @@ class Election:
         self._timing = timing
         self._luck = luck
         self._heard_ms = now_ms
-        self._patience_ms = self._draw()
+        self._patience_ms = self.draw_timeout_ms()
         self.leader: int | None = None
         # A group that starts together has nobody to wait for; the pre-vote keeps a late one from disturbing.
         self.deadline_ms = now_ms + int(timing.election_ms * luck())
 
-    def _draw(self) -> int:
+    def draw_timeout_ms(self) -> int:
+        """One to two election timeouts, at random, so that candidates rarely collide."""
         return self._timing.election_ms + int(self._timing.election_ms * self._luck())
 
     def heard(self, leader: int, now_ms: int) -> None:
@@ -34,7 +35,7 @@ class Election:
     def wait(self, now_ms: int) -> None:
         """Nobody leads for now, and somebody may be about to: be patient once more, for another span."""
         self.leader = None
-        self._patience_ms = self._draw()
+        self._patience_ms = self.draw_timeout_ms()
         self.deadline_ms = now_ms + self._patience_ms
 
     def live_leader(self, now_ms: int) -> int | None:

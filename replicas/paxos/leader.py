@@ -21,9 +21,7 @@ from replicas.paxos.limits import (
     WINDOW_ENTRIES,
 )
 from replicas.paxos.messages import Accept, Accepted, PeerMessage, Truncated
-from replicas.paxos.values import Configuration, Entry, EntryKind
-
-_COMMAND: Final = int(EntryKind.COMMAND)
+from replicas.paxos.values import COMMAND, Configuration, Entry
 
 _acked: Final = attrgetter("acked")
 _kind: Final = attrgetter("kind")
@@ -82,7 +80,7 @@ class Leadership:
         """The same of as many as there is room for, which are taken out. The last one's slot, if there was one."""
         entries = []
         while values and self.has_room(values[0]):
-            entries.append(self._next_entry(_COMMAND, values.popleft()))
+            entries.append(self._next_entry(COMMAND, values.popleft()))
         if not entries:
             return None
         self._acceptor.write(*entries)

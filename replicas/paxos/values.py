@@ -21,6 +21,10 @@ class EntryKind(IntEnum):
     """An encoded Ballot: the leader's first own entry. Applying it makes that the ballot in force."""
 
 
+COMMAND: Final = int(EntryKind.COMMAND)
+"""As a plain int, for the path of each command: an enum's member takes longer to look up and to compare."""
+
+
 class Ballot(NamedTuple):
     """Ordered by round, then by replica. Replica ids are never reused, so no two proposers ever share a ballot."""
 
@@ -65,6 +69,11 @@ class Configuration(NamedTuple):
     def ids(self) -> tuple[int, ...]:
         """The members' ids, in the order of the list."""
         return tuple(member.id for member in self.members)
+
+    @property
+    def addresses(self) -> dict[int, str]:
+        """The members' addresses by id, in the same order."""
+        return {member.id: member.address for member in self.members}
 
     @property
     def quorum(self) -> int:

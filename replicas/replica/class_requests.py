@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Origin, Program
-from dthreading.wire.limits import NAME_BYTES_MAX, OP_BYTES_MAX
+from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import HOSTS_SINCE
-from replicas.replica.member_requests import Answer, done, refuse, wait
+from replicas.replica.member_requests import Answer, done, refuse, unknown_question, wait
 from replicas.replica.version_upgrade import VersionUpgrade
 
 __all__ = ["PREFIX", "ClassRequests"]
@@ -35,7 +35,9 @@ class ClassRequests:
 
     """
 
-    def __init__(self, machine: Machine, upgrading: VersionUpgrade, submit: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, machine: Machine, upgrading: VersionUpgrade, submit: Callable[[log_commands.Logged], None]
+    ) -> None:
         self._upgrade = upgrading
         self._machine = machine
         self._submit = submit
@@ -56,10 +58,9 @@ class ClassRequests:
             case "remove", (str(namespace), str(name)):
                 if self._machine.classes.find(namespace, name) is None:
                     return done(f"the group knows no class {name}")
-                self._submit(log_commands.codec.encode(log_commands.Forget(namespace, name)))
+                self._submit(log_commands.Forget(namespace, name))
                 return wait(f"the class {name} is being removed")
-        known = f"{question[:OP_BYTES_MAX]!r} with {len(arguments)} arguments"
-        raise ProtocolError(f"no question {known} is known")
+        raise unknown_question(question, arguments)
 
     def _add(self, namespace: str, version: int, program: bytes, replaces: bool, origins: list[bytes]) -> Answer:
         if len(program) > PROGRAM_BYTES_MAX:
@@ -83,7 +84,7 @@ class ClassRequests:
         wanted = version, coming.digest, coming.origin.environment
         if known is not None and (not known.digest or (known.version, known.digest, known.environment) == wanted):
             return done(f"the group has version {version} of {coming.name}")
-        self._submit(log_commands.codec.encode(log_commands.Define(namespace, version, program, replaces)))
+        self._submit(log_commands.Define(namespace, version, program, replaces))
         return wait(f"version {version} of {coming.name} is on its way")
 
     def _list(self) -> list[dict[str, Any]]:

@@ -149,8 +149,8 @@ class ClientTable:
         """
         pending = self.pending
         known = pending.get(body)
-        if known is not None:
-            self._discount(known[0])
+        if known is not None and known[0] is not None and known[0] in self._links:
+            self._links[known[0]].pending -= 1
         pending[body] = connection, call
         if connection is not None:
             self._links[connection].pending += 1
@@ -169,10 +169,6 @@ class ClientTable:
             return None, call
         self._links[connection].pending -= 1
         return pending
-
-    def _discount(self, connection: int | None) -> None:
-        if connection is not None and connection in self._links:
-            self._links[connection].pending -= 1
 
     def _forget_opening(self, link: Link, connection: int) -> None:
         if link.nonce is not None and self._connection_of_nonce.get(link.nonce) == connection:

@@ -21,20 +21,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from replicas.paxos.values import Configuration, Member, decode_configuration, encode_configuration
 
-__all__ = [
-    "MESSAGES",
-    "Formation",
-    "FormationMessage",
-    "FormationOutput",
-    "FormationStatus",
-    "Phase",
-    "data_gone",
-    "formed_of",
-]
+__all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gone", "formed_of"]
 
 STATUS_MS: Final = 200
 """How often a replica says what it is until the group is formed; starting a group is not urgent, missing a peer is."""
@@ -60,10 +51,6 @@ class FormationStatus(NamedTuple):
     addresses: tuple[str, ...]
     incarnation: bytes
     configuration: Configuration
-
-
-FormationMessage: TypeAlias = FormationStatus
-MESSAGES: Final[dict[int, type[FormationMessage]]] = {20: FormationStatus}
 
 
 @dataclass(slots=True)
@@ -139,7 +126,7 @@ class Formation:
 
     def step(self, source: int, message: FormationStatus) -> None:
         """Replica `source` says what it is."""
-        if self._over or source == self.replica or source not in self._others():
+        if self._over or source not in self._others():
             return
         self._heard[source] = message
         if message.phase < Phase.FORMED and (self.phase is Phase.FORMED or message.phase < self.phase):
@@ -206,8 +193,8 @@ class Formation:
         own = [member for member in configuration.members if member.id == self.replica]
         if not own or own[0].incarnation != self._incarnation:
             self._refuse(data_gone(configuration.cluster, self.replica))
-        elif tuple(member.address for member in configuration.members) != self._addresses:
-            theirs = ", ".join(member.address for member in configuration.members)
+        elif tuple(configuration.addresses.values()) != self._addresses:
+            theirs = ", ".join(configuration.addresses.values())
             self._notice(
                 f"The group is being formed of {theirs}, but this replica was started with"
                 f" {', '.join(self._addresses)}: all must be given the same list."
@@ -249,7 +236,7 @@ class Formation:
     # --- what is said -------------------------------------------------------------------------------------------------
 
     def _others(self) -> list[int]:
-        ids = [member.id for member in self.configuration.members] or range(1, len(self._addresses) + 1)
+        ids = self.configuration.ids or range(1, len(self._addresses) + 1)
         return [other for other in ids if other != self.replica]
 
     def _member(self, replica: int) -> Member:

@@ -48,12 +48,11 @@ class KnownPeers:
     def __init__(self, paxos: Consensus, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
         self._paxos = paxos
         self._met = dict(seeds)
-        self.seen = -1
-        """The roster's count of changes when `note` looked last. With another one there are other links to be had."""
+        self._seen = -1  # the roster's count of changes at the last `refresh`
         self.ruling_since = machine.applied
         """The slot of the present configuration, or a later one: an entry beyond it shows that the change is over, for
         it was chosen by a majority of the new members, and each of these had learned all before it."""
-        self.note(machine)
+        self._find_guides(machine)
 
     def met(self, replica: int, address: str, machine: Machine) -> None:
         """That replica, which `objection` has nothing against, has said where it listens."""
@@ -62,25 +61,30 @@ class KnownPeers:
             self._met[replica] = address
             if len(self._met) > MET_MAX:
                 del self._met[next(iter(self._met))]
-            self.seen = -1
+            self._seen = -1
 
     def exchanged(self, machine: Machine) -> None:
         """The state has leapt to that of a peer's snapshot."""
         self.ruling_since = machine.applied
-        self.seen = -1
+        self._seen = -1
 
-    def note(self, machine: Machine) -> bool:
-        """The machine has gone on. Whether there are other links to be had now."""
-        if machine.roster.changes == self.seen:
-            return False
-        self.seen = machine.roster.changes
+    def is_outdated(self, machine: Machine) -> bool:
+        """Whether the links may have changed since the last `refresh`."""
+        return self._seen != machine.roster.changes
+
+    def refresh(self, machine: Machine) -> dict[int, str]:
+        """Returns the new `links`."""
+        self._seen = machine.roster.changes
+        self._find_guides(machine)
+        return self.links(machine)
+
+    def _find_guides(self, machine: Machine) -> None:
         for replica in [replica for replica in self._met if self._is_past(replica, machine)]:
             del self._met[replica]
         own, roster = self._paxos.replica, machine.roster
         # Newcomers last: one that was as new as this replica when it went away may be all that is left of the group.
         known = (*self._met, *roster.members, *roster.newcomers)
         self._paxos.guides = tuple(replica for replica in known if replica != own)
-        return True
 
     def links(self, machine: Machine) -> dict[int, str]:
         """The addresses of all others that this replica is to be linked with."""
@@ -88,7 +92,7 @@ class KnownPeers:
             return {}
         roster = machine.roster
         links = {newcomer.id: newcomer.address for newcomer in roster.newcomers.values()}
-        links |= {member.id: member.address for member in self._paxos.configuration.members}
+        links |= self._paxos.configuration.addresses
         links |= self._met
         links.pop(self._paxos.replica, None)
         return links

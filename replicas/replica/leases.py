@@ -36,18 +36,6 @@ class Leases(Generic[K]):
         self._order = 0
         self._slept_ms = 0
 
-    def __len__(self) -> int:
-        return len(self._deadlines)
-
-    def __contains__(self, key: K) -> bool:
-        return key in self._deadlines
-
-    def clear(self) -> None:
-        """Forgets everybody: this replica leads no more, or begins to."""
-        self._deadlines.clear()
-        self._heap.clear()
-        self._heaped.clear()
-
     def slept(self, gap_ms: int) -> None:
         """The process did not run for `gap_ms`: every deadline moves on by as much."""
         assert gap_ms >= 0
@@ -90,10 +78,6 @@ class Leases(Generic[K]):
         """How long the lease of `key` still goes on; None when it has none."""
         deadline = self._deadlines.get(key)
         return None if deadline is None else deadline + self._slept_ms - now_ms
-
-    def next_ms(self) -> int | None:
-        """When to look again, on the shell's clock; None when there is nobody."""
-        return self._heap[0][0] + self._slept_ms if self._heap else None
 
     def _push(self, key: K, deadline: int) -> None:
         self._order += 1

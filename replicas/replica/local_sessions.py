@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from dthreading.wire.nonces import process_in
-from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
+from replicas.machine.log_commands import Expire
 from replicas.replica.acknowledgements import HOLD_MS
 
 __all__ = ["ELSEWHERE_MS", "Neighbours"]
@@ -88,7 +88,7 @@ class Neighbours:
         if session in self._living:
             self._dead.setdefault(session, None)
 
-    def due(self, machine: Machine, is_here: Callable[[int], bool], now_ms: int) -> Iterator[bytes]:
+    def due(self, machine: Machine, is_here: Callable[[int], bool], now_ms: int) -> Iterator[Expire]:
         """What is to be proposed, since sessions are to end now.
 
         Args:
@@ -105,5 +105,5 @@ class Neighbours:
             has_said_all = self._came.get(session) == epoch and not is_here(session)
             if not death.told and (has_said_all or now_ms - death.since_ms >= ELSEWHERE_MS):
                 death = death._replace(told=True)
-                yield log_commands.codec.encode(log_commands.Expire(session, epoch, *ballot))
+                yield Expire(session, epoch, *ballot)
             self._dead[session] = death

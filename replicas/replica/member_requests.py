@@ -20,13 +20,10 @@ from replicas.replica.admission import Admission
 from replicas.replica.known_peers import removed
 from replicas.replica.reconfiguration import MEMBERS_MAX, Reconfiguration
 
-__all__ = ["PREFIX", "Answer", "MemberRequests", "done", "refuse", "wait"]
+__all__ = ["PREFIX", "Answer", "MemberRequests", "done", "refuse", "unknown_question", "wait"]
 
 PREFIX: Final = "members."
 """What the questions begin with that only a leader can answer."""
-
-YOUNG_MS: Final = 1000
-"""A leader that was elected more recently may not have heard everybody who is there, and refuses nothing for that."""
 
 DIGITS_MAX: Final = 20
 """No id has more of them, and Python turns a number of some thousands into a ValueError."""
@@ -53,6 +50,10 @@ def refuse(say: str) -> Answer:
     return {"done": False, "refused": True, "say": say}
 
 
+def unknown_question(question: str, arguments: tuple[Any, ...]) -> ProtocolError:
+    return ProtocolError(f"no question {question[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
+
+
 def _longest(words: tuple[Any, ...]) -> int:
     """All that comes into the log of them stays in the roster of every replica."""
     return max((len(word) for word in words if isinstance(word, str | bytes)), default=0)
@@ -73,7 +74,7 @@ class MemberRequests:
         machine: Machine,
         changing: Reconfiguration,
         genesis: Configuration,
-        submit: Callable[[bytes], None],
+        submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
         self._machine = machine
@@ -110,9 +111,8 @@ class MemberRequests:
             case "join", (str(address), bytes(incarnation), str(replaces), int(replica)) if incarnation:
                 answer = self._join(address, incarnation, replaces, replica)
             case _:
-                known = f"{question[:OP_BYTES_MAX]!r} with {len(arguments)} arguments"
-                raise ProtocolError(f"no question {known} is known")
-        return {**answer, "servers": self._addresses(), "leader": self._paxos.replica}
+                raise unknown_question(question, arguments)
+        return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
 
     # --- looking
 
@@ -142,9 +142,6 @@ class MemberRequests:
             return "not reached"
         return self._reconfiguration.learners[newcomer].describe(self._paxos.chosen)
 
-    def _addresses(self) -> list[str]:
-        return [member.address for member in self._paxos.configuration.members]
-
     def _members(self) -> str:
         return ", ".join(f"{member.id} at {member.address}" for member in self._paxos.configuration.members)
 
@@ -155,13 +152,12 @@ class MemberRequests:
             return number if 0 < number <= self._roster.top else None
         known = {replica: address for replica, address in self._roster.gone.items() if address == target}
         known |= {newcomer.id: newcomer.address for newcomer in self._roster.newcomers.values()}
-        known |= {member.id: member.address for member in self._paxos.configuration.members}
+        known |= self._paxos.configuration.addresses
         return next((replica for replica, address in reversed(known.items()) if address == target), None)
 
     def _address_of(self, replica: int) -> str:
         newcomers = {newcomer.id: newcomer.address for newcomer in self._roster.newcomers.values()}
-        members = {member.id: member.address for member in self._paxos.configuration.members}
-        return {**newcomers, **members}.get(replica, "")
+        return (newcomers | self._paxos.configuration.addresses).get(replica, "")
 
     def _unknown(self, target: str) -> Answer:
         return refuse(f"there is no replica {target} in this group: its members are {self._members()}")
@@ -173,7 +169,7 @@ class MemberRequests:
         known = self._roster.find(incarnation)
         if known in self._roster.members:
             if known in self._roster.unasked:
-                self._submit(log_commands.codec.encode(log_commands.Admit(address, incarnation, 0, True)))
+                self._submit(log_commands.Admit(address, incarnation, 0, True))
             return done(f"{address} is a member: replica {known}")
         newcomer = self._roster.newcomers.get(known)
         objection = self._objection_to(address, replaces) if newcomer is None else None
@@ -181,7 +177,7 @@ class MemberRequests:
         if objection is not None:
             return objection
         if newcomer is None or not newcomer.asked or (replaces and newcomer.replaces != replaces):
-            self._submit(log_commands.codec.encode(log_commands.Admit(address, incarnation, replaces, True)))
+            self._submit(log_commands.Admit(address, incarnation, replaces, True))
             return wait(f"{address} is being admitted")
         return self._progress(newcomer.id, address, now_ms)
 
@@ -194,7 +190,7 @@ class MemberRequests:
         return wait(f"replica {replica} at {address} {state}")
 
     def _objection_to(self, address: str, replaces: int) -> Answer | None:
-        members = {member.id: member.address for member in self._paxos.configuration.members}
+        members = self._paxos.configuration.addresses
         for member, other in members.items():
             if other == address and member != replaces:
                 return refuse(
@@ -237,9 +233,9 @@ class MemberRequests:
             objection = self._objection_to(address, place)
             if objection is not None:
                 return wait(objection["say"])
-            self._submit(log_commands.codec.encode(log_commands.Admit(address, incarnation, place, bool(place))))
+            self._submit(log_commands.Admit(address, incarnation, place, bool(place)))
             return {**BEGUN}
-        seeds = tuple((member.id, member.address) for member in self._paxos.configuration.members)
+        seeds = tuple(self._paxos.configuration.addresses.items())
         admission = Admission(known, self._genesis, seeds).encode()
         return {**done(f"this is replica {known}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
 
@@ -250,7 +246,7 @@ class MemberRequests:
         if replica is None:
             return self._unknown(target)
         if replica in self._roster.newcomers:
-            self._submit(log_commands.codec.encode(log_commands.Dismiss(replica)))
+            self._submit(log_commands.Dismiss(replica))
             return wait(f"replica {replica}, which is not a member yet, is being dismissed")
         return self._take_out(replica, now_ms)
 
@@ -262,7 +258,7 @@ class MemberRequests:
         new = self._reconfiguration.without(replica)
         objection = self._reconfiguration.objection(new, now_ms)
         if objection:
-            if self._reconfiguration.is_young(now_ms, YOUNG_MS) and new:
+            if self._reconfiguration.is_young(now_ms) and new:
                 return wait("a new leader looks who is there")
             return refuse(f"replica {replica} is not removed: {objection}")
         if replica == self._paxos.replica:
@@ -279,14 +275,12 @@ class MemberRequests:
         if place in self._roster.newcomers:
             return refuse(f"replica {place} is not a member yet: run `dthreading members remove {place}`")
         if place not in self._paxos.configuration.ids:
-            if known in self._roster.members:
+            if known in self._roster.members or known in self._roster.newcomers:
                 return self._add(address, incarnation, now_ms)
-            if known not in self._roster.newcomers:
-                return refuse(
-                    f"replica {place} is no member any more, so nobody can take its place:"
-                    f" run `dthreading members add {address}`"
-                )
-            return self._add(address, incarnation, now_ms)
+            return refuse(
+                f"replica {place} is no member any more, so nobody can take its place:"
+                f" run `dthreading members add {address}`"
+            )
         if known == place:
             return refuse(f"replica {place} cannot replace itself: {address} is where it listens")
         if known in self._roster.members and known not in self._roster.unasked:
@@ -312,8 +306,8 @@ class MemberRequests:
         if len(self._paxos.configuration.members) == 1:
             return refuse(f"replica {leader} is the only member, so nobody else can lead")
         successors = self._reconfiguration.successors(self._paxos.configuration.ids)
-        if wanted not in successors and not (successors and not wanted):
-            if self._reconfiguration.is_young(now_ms, YOUNG_MS):
+        if not successors or (wanted and wanted not in successors):
+            if self._reconfiguration.is_young(now_ms):
                 return wait("a new leader looks who is there")
             who = f"replica {wanted}" if wanted else "any other member"
             return refuse(f"replica {leader} goes on leading: {who} cannot be reached or lags behind")

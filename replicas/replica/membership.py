@@ -13,13 +13,14 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus, Role
 from replicas.paxos.values import Configuration, Entry, EntryKind
 from replicas.replica import class_requests
 from replicas.replica.class_requests import ClassRequests
 from replicas.replica.known_peers import KnownPeers
-from replicas.replica.member_requests import PREFIX, MemberRequests, refuse, wait
+from replicas.replica.member_requests import PREFIX, Answer, MemberRequests, refuse, wait
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Ask, Learning, Told, codec
 from replicas.replica.reconfiguration import Learner, Reconfiguration
@@ -53,7 +54,7 @@ class Membership:
         machine: Machine,
         genesis: Configuration,
         seeds: tuple[tuple[int, str], ...],
-        submit: Callable[[bytes], None],
+        submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
         self._machine = machine
@@ -69,7 +70,6 @@ class Membership:
         self._report_ms = self._say_ms = 0
         self._said: Learning | None = None  # what the log was told last
         self._progress = Learner(Learning(machine.applied, 0), 0)
-        self._announced = False
 
     # --- from role to role
 
@@ -95,21 +95,15 @@ class Membership:
 
     # --- what comes in
 
-    @property
-    def _ears(self) -> MemberRequests | None:
-        """Not between one question that made this leader hand over and the turn in which it resigns."""
-        return self._requests if self._paxos.ready else None
-
     def asked(self, connection: int, query: wire.Query, now_ms: int, output: ReplicaOutput) -> None:
         """An operator, or a newcomer, asks something that only the leader may answer."""
-        requests = self._ears
-        if requests is not None:
-            value = self._decide(requests, query.question, query.arguments, now_ms)
+        value = self._decide(query.question, query.arguments, now_ms)
+        if value is not None:
             output.to_clients.append((connection, wire.Answer(query.number, value)))
             return
         leader = self._paxos.leader
         if leader is None or leader == self._paxos.replica or not self._paxos.has_peers:
-            servers = [member.address for member in self._paxos.configuration.members]
+            servers = list(self._paxos.configuration.addresses.values())
             why = "another replica leads" if self._paxos.follows and leader else "the group has no leader at the moment"
             answer = {**wait(why), "servers": servers, "elsewhere": True}
             output.to_clients.append((connection, wire.Answer(query.number, answer)))
@@ -124,7 +118,7 @@ class Membership:
         """Another replica says something about members."""
         match message:
             case Ask() if message.question == KNOWS:
-                self.upgrading.heard(source, message)
+                self.upgrading.knows(source, *message.arguments)
             case Ask(number=number, question=question, arguments=arguments):
                 told = Told(number, self._answer(question, arguments, now_ms))
                 if len(codec.encode(told)) > FRAME_BYTES_MAX:
@@ -138,21 +132,19 @@ class Membership:
                 if self._reconfiguration is not None:
                     self._reconfiguration.heard(source, message, now_ms)
 
-    def _answer(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> dict[str, Any]:
-        requests = self._ears
-        if requests is None:
-            return wait("the group is changing its leader")
+    def _answer(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
         try:
-            return self._decide(requests, question, arguments, now_ms)
+            return self._decide(question, arguments, now_ms) or wait("the group is changing its leader")
         except ProtocolError as error:  # what the asker's own replica would have told it
             return refuse(str(error))
 
-    def _decide(
-        self, requests: MemberRequests, question: str, arguments: tuple[Any, ...], now_ms: int
-    ) -> dict[str, Any]:
+    def _decide(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer | None:
+        """None unless this replica leads. A question can make it hand over a turn before `resign` is called."""
+        if self._requests is None or not self._paxos.ready:
+            return None
         if question.startswith(class_requests.PREFIX):
             return ClassRequests(self._machine, self.upgrading, self._submit).answer(question, arguments)
-        return requests.answer(question, arguments, now_ms)
+        return self._requests.answer(question, arguments, now_ms)
 
     # --- as time goes by
 
@@ -180,17 +172,6 @@ class Membership:
                 progress = self._progress.describe(told) if knows else "asks the others how far they are"
                 output.notices.append(f"not a member yet: {progress}")
             self._say_ms, self._said = now_ms + SAY_MS, learning
-
-    @property
-    def due(self) -> bool:
-        """Whether `note` has something to say."""
-        return not self._announced or self.known_peers.seen != self._machine.roster.changes
-
-    def note(self, output: ReplicaOutput) -> None:
-        """The machine has gone on: other links may be wanted."""
-        if self.known_peers.note(self._machine) or not self._announced:
-            self._announced = True
-            output.links = self.known_peers.links(self._machine)
 
     def is_question(self, question: str) -> bool:
         """Whether this is for `asked`."""

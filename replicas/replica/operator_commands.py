@@ -15,8 +15,8 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import LABEL_BYTES_MAX
 from dthreading.wire.messages import Answer, Call, Close, Query
-from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
+from replicas.machine.log_commands import Delete, Forced, Logged
 from replicas.objects.base import Release, Replicated
 
 __all__ = ["QUESTIONS", "OperatorCommands", "told"]
@@ -33,35 +33,33 @@ class OperatorCommands:
     def __init__(self) -> None:
         self._waiting: dict[Any, list[tuple[int, int]]] = {}
 
-    def ask(self, connection: int, query: Query, machine: Machine) -> list[bytes]:
+    def ask(self, connection: int, query: Query, machine: Machine) -> list[Logged]:
         """The commands that do it, to be put into the log in this order.
 
         Raises:
             ProtocolError: nobody of ours asks like this.
 
         """
+        commands: list[Logged]
         match query.question, query.arguments:
             case "delete", (str(namespace), str(name)):
                 self._wait((namespace, name), connection, query)
-                return [log_commands.codec.encode(log_commands.Delete(namespace, name))]
+                return [Delete(namespace, name)]
             case "delete", (str(namespace), str(name), str(by)) if _fits(1, namespace, name, by):
-                bodies = self.ask(connection, query._replace(arguments=(namespace, name)), machine)
-                return [*bodies, log_commands.codec.encode(log_commands.Forced(0, namespace, name, 0, by))]
+                self._wait((namespace, name), connection, query)
+                return [Delete(namespace, name), Forced(0, namespace, name, 0, by)]
             case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
                 known = machine.registry.find(namespace, name)
                 releases = [] if known is None else known.releases(fence)
                 calls = () if known is None or known.kept else _calls(known, releases, machine)
-                *others, forced = [
-                    log_commands.Forced(one.session, namespace, name, one.fence, by) for one in releases
-                ] or [log_commands.Forced(0, namespace, name, fence, by)]
-                bodies = [log_commands.codec.encode(command) for command in (*calls, *others)]
+                records = [Forced(one.session, namespace, name, one.fence, by) for one in releases]
+                commands = [*calls, *(records or [Forced(0, namespace, name, fence, by)])]
             case "end", (int(session), str(by)) if _fits(session, by):
-                forced = log_commands.Forced(session, "", "", 0, by)
-                bodies = [log_commands.codec.encode(Close(session))]
+                commands = [Close(session), Forced(session, "", "", 0, by)]
             case _:
                 raise ProtocolError(f"{query.question} does not take these arguments")
-        self._wait(forced, connection, query)
-        return [*bodies, log_commands.codec.encode(forced)]
+        self._wait(commands[-1], connection, query)
+        return commands
 
     def _wait(self, key: Any, connection: int, query: Query) -> None:
         self._waiting.setdefault(key, []).append((connection, query.number))
@@ -90,7 +88,7 @@ def _fits(number: int, *texts: str) -> bool:
     return 0 < number < 2**63 and all(len(text) <= LABEL_BYTES_MAX for text in texts)
 
 
-def _is_done(forced: log_commands.Forced, machine: Machine) -> bool:
+def _is_done(forced: Forced, machine: Machine) -> bool:
     """Whether it is so, in the state behind the entry."""
     if not forced.fence:
         return forced.session not in machine.sessions
@@ -98,7 +96,7 @@ def _is_done(forced: log_commands.Forced, machine: Machine) -> bool:
     return known is None or not known.releases(forced.fence)
 
 
-def told(forced: log_commands.Forced, machine: Machine) -> str:
+def told(forced: Forced, machine: Machine) -> str:
     """What each replica's log says of it."""
     if forced.fence:
         what = f"the lock {forced.name!r} of {forced.namespace!r} was taken from session {forced.session}"

@@ -11,15 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from replicas.machine.audit import PART_BYTES
 from replicas.paxos.messages import Accept, Chosen, Promise
-from replicas.paxos.values import Configuration, EntryKind, decode_ballot, decode_configuration
+from replicas.paxos.values import COMMAND, Configuration, EntryKind, decode_ballot, decode_configuration
 from replicas.replica.formation import FormationStatus, Phase
 
-__all__ = ["FLAWS", "account"]
+__all__ = ["FLAWS"]
 
-_COMMAND: Final = int(EntryKind.COMMAND)
-_ONE_COMMAND: Final = bytes([_COMMAND])
+_ONE_COMMAND: Final = bytes([COMMAND])
 _KIND_MAX: Final = max(EntryKind)
 
 
@@ -42,7 +40,7 @@ def _promise(message: Promise) -> str | None:
     for slot, (found, _, kind, value) in enumerate(entries, first):
         if found != slot:
             return f"slot {found} where {slot} belongs"
-        if kind != _COMMAND and (wrong := _entry(kind, value)) is not None:
+        if kind != COMMAND and (wrong := _entry(kind, value)) is not None:
             return wrong
     if message.next_slot not in {0, first + len(entries)}:
         return f"{len(entries)} entries from {first} on, and goes on at {message.next_slot}"
@@ -73,11 +71,6 @@ def _status(message: FormationStatus) -> str | None:
     if message.phase == Phase.EMPTY:
         return None
     return f"phase {message.phase}" if message.phase > Phase.FORMED else _configuration(message.configuration)
-
-
-def account(message: Any) -> str | None:
-    """What is wrong with an `Account`, whose class knows this file."""
-    return f"{len(message.parts)} bytes of parts" if len(message.parts) % PART_BYTES else None
 
 
 FLAWS: Final[dict[type, Callable[[Any], str | None]]] = {

@@ -7,9 +7,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.wire.codec import Codec
 from dthreading.wire.messages import Waits
+from replicas.machine.audit import PART_BYTES
 from replicas.paxos import messages as paxos
-from replicas.replica import formation
-from replicas.replica.peer_checks import FLAWS, account
+from replicas.replica.formation import FormationStatus
+from replicas.replica.peer_checks import FLAWS
 
 __all__ = [
     "Account",
@@ -124,7 +125,7 @@ class Blocked(NamedTuple):
 
 PeerMessage: TypeAlias = (
     paxos.PeerMessage
-    | formation.FormationMessage
+    | FormationStatus
     | Forward
     | Missed
     | ConfirmKeepalive
@@ -140,7 +141,7 @@ PeerMessage: TypeAlias = (
 
 _MESSAGES: Final[dict[int, type]] = {
     **paxos.MESSAGES,
-    **formation.MESSAGES,
+    20: FormationStatus,
     160: Forward,
     161: ConfirmKeepalive,
     162: KeepaliveConfirmed,
@@ -157,6 +158,11 @@ _MESSAGES: Final[dict[int, type]] = {
 _REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, Ask, Told, Blocked})
 """Their numbers are a client's, or a person's, who may have sent anything: that must not end a link of ours."""
 
+
+def _account_flaw(account: Account) -> str | None:
+    return f"{len(account.parts)} bytes of parts" if len(account.parts) % PART_BYTES else None
+
+
 codec: Final[Codec[PeerMessage]] = Codec(
-    _MESSAGES, natural={*_MESSAGES.values()} - _REPEATED, flaws={**FLAWS, Account: account}
+    _MESSAGES, natural={*_MESSAGES.values()} - _REPEATED, flaws={**FLAWS, Account: _account_flaw}
 )

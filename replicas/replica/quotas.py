@@ -96,39 +96,38 @@ class Quotas:
         a lock to empty them.
         """
         calls, usage, namespace = self._calls, target.usage, target.namespace
-        for name, used, is_session in (
-            ("waiters_per_session_max", len(session.waits), True),
-            ("waiters_per_namespace_max", usage.waiters, False),
-            ("queued_bytes_per_session_max", usage.putters.get(session.id, 0) if stores else -1, True),
-            ("queued_bytes_per_namespace_max", usage.bytes if stores else -1, False),
-            ("calls_per_second_and_session_max", calls.get(session.id, 0), True),
-            ("calls_per_second_and_namespace_max", calls.get(namespace, 0), False),
-        ):
-            most = getattr(self.shares, name)
-            if used >= most:
-                return self._say(name, most, session, namespace, is_session=is_session)
-        return ""
+        used = {
+            "waiters_per_session_max": len(session.waits),
+            "waiters_per_namespace_max": usage.waiters,
+            "queued_bytes_per_session_max": usage.putters.get(session.id, 0) if stores else -1,
+            "queued_bytes_per_namespace_max": usage.bytes if stores else -1,
+            "calls_per_second_and_session_max": calls.get(session.id, 0),
+            "calls_per_second_and_namespace_max": calls.get(namespace, 0),
+        }
+        return self._first_reached(used, session, namespace)
 
     def refuses_object(self, machine: Machine, attach: Attach) -> str:
         """What speaks against one object more; "": nothing, or it is there already."""
         session = machine.sessions.get(attach.session)
         if session is None or attach.handle <= session.handle_top:
             return ""
-        shares, namespace, usage = self.shares, attach.namespace, machine.registry.usages.get(attach.namespace)
-        if len(session.handles) >= shares.objects_per_session_max:
-            name, most, is_session = "objects_per_session_max", shares.objects_per_session_max, True
-        elif usage is not None and usage.objects >= shares.objects_per_namespace_max:
-            name, most, is_session = "objects_per_namespace_max", shares.objects_per_namespace_max, False
-        else:
-            return ""
-        if machine.registry.find(namespace, attach.name) is not None:
-            return ""  # it may be held by this very session, which has to reach it to release it
-        return self._say(name, most, session, namespace, is_session=is_session)
+        usage = machine.registry.usages.get(attach.namespace)
+        used = {
+            "objects_per_session_max": len(session.handles),
+            "objects_per_namespace_max": -1 if usage is None else usage.objects,
+        }
+        why = self._first_reached(used, session, attach.namespace)
+        # An object that exists may be held by this very session, which has to reach it to release it.
+        return why if why and machine.registry.find(attach.namespace, attach.name) is None else ""
 
-    @staticmethod
-    def _say(name: str, most: int, session: Session, namespace: str, *, is_session: bool) -> str:
-        who = f"this process (session {session.id})" if is_session else "all its programs together"
-        return f"{name} = {most} is reached in namespace {namespace!r} by {who}"
+    def _first_reached(self, used: dict[str, int], session: Session, namespace: str) -> str:
+        """`used` has the amounts by the names of their limits in `Shares`."""
+        for name, amount in used.items():
+            most = getattr(self.shares, name)
+            if amount >= most:
+                who = f"this process (session {session.id})" if "session" in name else "all its programs together"
+                return f"{name} = {most} is reached in namespace {namespace!r} by {who}"
+        return ""
 
     def is_news(self, why: str, now_ms: int) -> bool:
         """Somebody was refused: whether the replica's log should tell of it, as it does once in a while."""

@@ -37,6 +37,9 @@ PARTNER_MS: Final = 2000
 RATE_MS: Final = 500
 """Over at least so long a newcomer's pace is measured."""
 
+YOUNG_MS: Final = 1000
+"""A leader elected more recently may not have heard every live member yet, and refuses no change for that."""
+
 MEMBERS_MAX: Final = 7
 """The most voting members. Beyond it every call waits for more replicas, and nothing is gained by that."""
 
@@ -112,9 +115,9 @@ class Reconfiguration:
         elif learner.near_since_ms is None:
             learner.near_since_ms = now_ms
 
-    def is_young(self, now_ms: int, span_ms: int) -> bool:
+    def is_young(self, now_ms: int) -> bool:
         """Whether this leader may not have heard all that are there yet."""
-        return now_ms - self._since_ms < span_ms
+        return now_ms - self._since_ms < YOUNG_MS
 
     def is_here(self, replica: int, now_ms: int) -> bool:
         """Whether that newcomer is heard."""
@@ -168,11 +171,9 @@ class Reconfiguration:
         if all(newcomer.asked for newcomer in near):
             return ""
         since_ms = max(self.learners[newcomer.id].near_since_ms or 0 for newcomer in near)
-        return (
-            "the number of members would be even, so it waits a moment for one more"
-            if now_ms - since_ms < PARTNER_MS
-            else ""
-        )
+        if now_ms - since_ms < PARTNER_MS:
+            return "the number of members would be even, so it waits a moment for one more"
+        return ""
 
     def _is_expected(self, newcomer: Newcomer, now_ms: int) -> bool:
         """Whether one that is silent will come all the same."""
@@ -223,8 +224,8 @@ class Reconfiguration:
             " behind: the group would stand still"
         )
 
-    def propose(self, new: dict[int, Member]) -> bool:
-        """Puts these members into the log. False: not now."""
+    def propose(self, new: dict[int, Member]) -> None:
+        """Proposes these members, if consensus takes a change now; callers try again."""
         present = self._paxos.configuration
         members = tuple(new[replica] for replica in sorted(new))
-        return self._paxos.reconfigure(present._replace(epoch=present.epoch + 1, members=members)) is not None
+        self._paxos.reconfigure(present._replace(epoch=present.epoch + 1, members=members))

@@ -45,7 +45,7 @@ def needs_the_newest(message: ToReplica) -> bool:
 class VersionUpgrade:
     """One replica's part in it."""
 
-    def __init__(self, paxos: Consensus, submit: Callable[[bytes], None]) -> None:
+    def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
         self._paxos = paxos
         self._submit = submit
         self._heard: dict[int, int] = {}
@@ -53,10 +53,6 @@ class VersionUpgrade:
         self._say_ms = self._now_ms = 0
         self._offered = 0
         """The slot in which this leader's state is to be adopted; -1: it is too large."""
-
-    def heard(self, source: int, ask: Ask) -> None:
-        """Another replica says what it knows."""
-        self.knows(source, *ask.arguments)
 
     def knows(self, source: int, *version: object) -> None:
         """That is the newest version of that replica."""
@@ -94,10 +90,10 @@ class VersionUpgrade:
         if self._offered and self._offered == machine.adopted:
             return True
         if 0 <= self._offered <= machine.applied == self._paxos.last_proposed:
-            body = log_commands.codec.encode(log_commands.Adopt(machine.applied, zlib.compress(machine.dump(), 1)))
-            self._offered = machine.applied + 1 if len(body) <= COMMAND_BYTES_MAX else -1
+            adopt = log_commands.Adopt(machine.applied, zlib.compress(machine.dump(), 1))
+            self._offered = machine.applied + 1 if len(log_commands.codec.encode(adopt)) <= COMMAND_BYTES_MAX else -1
             if self._offered > 0:
-                self._submit(body)
+                self._submit(adopt)
             else:
                 output.notices.append(
                     "objects of users' classes wait: the group's state is too large to be upgraded in place, so make a"

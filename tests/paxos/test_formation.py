@@ -8,7 +8,8 @@ import random
 import pytest
 
 from replicas.paxos.values import Configuration
-from replicas.replica.formation import MESSAGES, STATUS_MS, Formation, FormationStatus, Phase
+from replicas.replica import peer_messages
+from replicas.replica.formation import STATUS_MS, Formation, FormationStatus, Phase
 
 ADDRESSES = ("a:1", "b:1", "c:1")
 
@@ -328,4 +329,4 @@ def test_the_status_is_repeated_at_its_pace() -> None:
     assert replica.wake_ms == 10 + STATUS_MS
     replica.tick(20)
     assert replica.take().send == []
-    assert all(20 <= tag < 30 for tag in MESSAGES)
+    assert [tag for tag, kind in peer_messages._MESSAGES.items() if kind is FormationStatus] == [20]

@@ -447,7 +447,7 @@ def test_a_fetch_is_answered_with_what_is_kept() -> None:
     assert settle(paxos) == [(3, Chosen(1, bytes([COMMAND] * 2), (b"1", b"2"), 2, Ballot(0, 0)))]
     paxos.step(3, Fetch(3))
     assert settle(paxos) == []
-    paxos.compact(1, paxos.chain_at(1))
+    paxos.compact(1, paxos._log.chain_at(1))
     paxos.step(3, Fetch(1))
     assert settle(paxos) == [(3, Truncated(2))]
     paxos.step(3, Fetch(2))

@@ -32,7 +32,7 @@ def test_installing_far_above_leaves_an_empty_log() -> None:
     """The log begins anew after the snapshot, without a gap."""
     paxos = core(durable=Durable(entries=(entry(1, (1, 2), b"a"),)))
     paxos.installed(9, configuration((1, 2, 3)), 5, Ballot(1, 2))
-    assert (paxos.first_kept, paxos.chosen) == (10, 9)
+    assert (paxos._log.first, paxos.chosen) == (10, 9)
     paxos.step(2, accept((1, 2), 10, b"j", base=10, commit=9, chain=5))
     assert only(settle(paxos), Accepted)[-1].upto == 10
 
@@ -99,14 +99,14 @@ def test_compacting_checks_the_chain_and_keeps_the_rest() -> None:
     entries = tuple(entry(slot, (3, 2), b"%d" % slot) for slot in range(1, 6))
     paxos = core(durable=Durable(promised=Ballot(3, 2), entries=entries, chosen=4))
     with pytest.raises(AssertionError):
-        paxos.compact(3, paxos.chain_at(2))
+        paxos.compact(3, paxos._log.chain_at(2))
     with pytest.raises(AssertionError):
         paxos.compact(5, 0)
-    third = paxos.chain_at(3)
+    third = paxos._log.chain_at(3)
     paxos.compact(3, third)
     paxos.compact(2, 12345)  # forgotten already
-    assert paxos.first_kept == 4
-    assert paxos.chain_at(3) == third
+    assert paxos._log.first == 4
+    assert paxos._log.chain_at(3) == third
     assert paxos.chosen == 4
 
 

@@ -38,7 +38,7 @@ def leap(group: Group, to: int, state: tuple[int, bytes, int]) -> None:
 
 def state_of(group: Group, number: int) -> tuple[int, bytes, int]:
     replica = group.replicas[number]
-    return replica.machine.applied, replica.machine.dump(), replica.paxos.chain_at(replica.machine.applied)
+    return replica.machine.applied, replica.machine.dump(), replica.paxos._log.chain_at(replica.machine.applied)
 
 
 def test_answers_and_ends_that_fell_into_the_gap_are_told() -> None:
@@ -143,7 +143,7 @@ def test_a_leap_to_the_very_entry_that_takes_one_out_does_not_show_that_the_chan
         now_ms=0,
         life=0,
     )
-    core.snapshot_installed(slot, paxos.configuration, paxos.chain_at(slot), paxos.promised, state)
+    core.snapshot_installed(slot, paxos.configuration, paxos._log.chain_at(slot), paxos.promised, state)
     assert core.status()["snapshot"] == slot
     page = paxos._log.span(slot + 1, paxos.chosen)
     assert page

@@ -21,7 +21,7 @@ def test_a_lease_ends_at_its_deadline_once() -> None:
     assert leases.due(99, ALL) == []
     assert leases.due(100, ALL) == [1]
     assert leases.due(1000, ALL) == []
-    assert 1 not in leases
+    assert leases.left_ms(1, 1000) is None
 
 
 def test_renewing_moves_the_deadline_and_never_back() -> None:
@@ -40,7 +40,7 @@ def test_time_slept_through_is_charged_to_nobody() -> None:
     assert leases.due(1099, ALL) == []
     leases.renew(2, heard_ms=1099, term_ms=100)
     assert leases.due(1100, ALL) == [1]
-    assert leases.next_ms() == 1199
+    assert leases.left_ms(2, 1100) == 99
     assert leases.due(1199, ALL) == [2]
 
 
@@ -50,9 +50,6 @@ def test_a_dropped_lease_never_comes_due_and_a_new_shorter_one_is_not_hidden_by_
     leases.drop("a")
     leases.renew("a", heard_ms=0, term_ms=10)
     assert leases.due(10, ALL) == ["a"]
-    assert leases.due(5000, ALL) == []
-    leases.renew("b", heard_ms=0, term_ms=10)
-    leases.clear()
     assert leases.due(5000, ALL) == []
 
 
@@ -83,7 +80,7 @@ def test_agrees_with_a_plain_table(steps: list[tuple[int, int, int, str]]) -> No
             assert len(found) == len(set(found)) == min(most, len(due))
             for other in found:
                 del plain[other]
-        assert len(leases) == len(plain)
+        assert leases._deadlines.keys() == plain.keys()
 
 
 def test_leases_that_end_in_one_moment_leave_the_leader_time_for_others() -> None:

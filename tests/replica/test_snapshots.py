@@ -106,14 +106,14 @@ def test_what_comes_while_one_is_written_counts_for_the_next(monkeypatch: pytest
 def test_the_log_is_forgotten_only_up_to_a_snapshot_that_is_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
-    assert core.paxos.first_kept == 1, "nobody has said yet that one is durable"
+    assert core.paxos._log.first == 1, "nobody has said yet that one is durable"
     begun = [work for output in group.outputs[leader] for work in output.snapshot if isinstance(work, BeginSnapshot)]
     first, second = begun[:2]
     core.snapshot_saved(second.slot, second.chain)
-    assert core.paxos.first_kept == second.slot + 1
+    assert core.paxos._log.first == second.slot + 1
     assert core.status()["snapshot"] == second.slot
     core.snapshot_saved(first.slot, first.chain)  # the disk may tell late
-    assert core.paxos.first_kept == second.slot + 1
+    assert core.paxos._log.first == second.slot + 1
     assert core.status()["snapshot"] == second.slot
 
 

@@ -198,9 +198,9 @@ class ConsensusProgram:
         if snapshot.slot <= self.disk.floor:
             return
         self.disk.save(snapshot)
-        upto = max(core.first_kept - 1, snapshot.slot - self._habits.keep)
-        core.compact(upto, core.chain_at(upto))
-        assert core.first_kept == upto + 1, "what a snapshot holds was to be forgotten"
+        upto = max(core._log.first - 1, snapshot.slot - self._habits.keep)
+        core.compact(upto, core._log.chain_at(upto))
+        assert core._log.first == upto + 1, "what a snapshot holds was to be forgotten"
 
     def _fetched(self, snapshot: Snapshot) -> None:
         if not self._installing and snapshot.slot > self.applied:

@@ -228,12 +228,12 @@ class Peace:
 
     def _keeps_little(self, number: int, core: Any) -> None:
         """Memory is for the entries that are kept, and for what is under way, which is nothing by now."""
-        kept = core.chosen - core.first_kept + 1
+        kept = core.chosen - core._log.first + 1
         window = min(self._world.limits.window_entries, self._world.agreement.end)
         held = references(core)
         assert held <= REFERENCES_PER_ENTRY * kept + window + REFERENCES, f"{number} holds {held} references for {kept}"
         snapshot = self._world.programs[number].disk.floor
-        assert core.first_kept > snapshot - self._world.habits.keep, f"{number} keeps what it has a snapshot of"
+        assert core._log.first > snapshot - self._world.habits.keep, f"{number} keeps what it has a snapshot of"
 
     def one_comes_back_in_doubt(self) -> None:
         """In the middle of peace somebody's disk cannot read its last batch: the others must tell it that again."""

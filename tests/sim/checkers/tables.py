@@ -76,7 +76,7 @@ class Tables:
         if core._epoch == paxos.configuration.epoch:  # (else it notices in its next turn)
             assert core._learns == learns, f"to its clients it is a {'member' if learns else 'newcomer'}"
         self._met = self._met | core.known_peers._met.keys() if learns else set()
-        if not core._members.due and not core._postponed:
+        if not core.known_peers.is_outdated(core.machine) and not core._postponed:
             own = paxos.replica
             others = self._met | roster.members.keys() | roster.newcomers.keys()
             forgotten = {replica for replica in others if not roster.has_left(replica)} - {own, *paxos.guides}

@@ -33,7 +33,7 @@ def leader_with_clients() -> tuple[Group, Replica, int]:
 
 
 def _is_sound(core: Replica) -> None:
-    disk = {entry.slot: entry for entry in core.paxos._log.span(core.paxos.first_kept, core.paxos._log.last)}
+    disk = {entry.slot: entry for entry in core.paxos._log.span(core.paxos._log.first, core.paxos._log.last)}
     consensus_is_sound(core.paxos, disk, core.paxos.promised)
     Tables(core).are_sound([], {5: None, 6: None})
 
