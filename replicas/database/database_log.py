@@ -104,8 +104,8 @@ class DatabaseLog:
         self.question: Question | None = None
         """The next question, which the daemon takes and asks; it passes the answer to `heard`."""
         self.snapshot_task: SnapshotTask | None = None
-        """The next chore, which the daemon takes and does; then it calls `finished`."""
-        self.wants_cut = False
+        """The next task, which the daemon takes and does; then it calls `finished`."""
+        self.wants_snapshot = False
         """Whether the daemon is to make the replica write a snapshot."""
         self.verdict = ""
         """Why this replica has to be restarted. Once set, it asks nothing more."""
@@ -119,23 +119,25 @@ class DatabaseLog:
         self._planned: Question | None = None
         self._read_due = True
         self._task_running = False
-        self._cut = self._saved = slot  # slots of the newest snapshot here, and in the database
-        self._ending = ""  # the verdict, while the database is told
-        self._was_cut = False  # a connection was lost, so the database may be another one
+        self._own_snapshot = self._stored_snapshot = slot  # slots of the newest snapshot here, and in the database
+        self._pending_verdict = ""  # the verdict, while the database is told
+        self._was_disconnected = False  # a connection was lost, so the database may be another one
 
         self._term = 0  # the term, while it is this replica's
-        self._led = False  # nobody has led since this replica did, as far as it has seen
+        self._was_last_leader = False  # nobody has led since this replica did, as far as it has seen
         self._unanswered: Batch | None = None  # the last batch sent, until it is known to be chosen
         self._next: list[tuple[int, bytes]] = []
         self._next_bytes = 0
-        self._flying: list[tuple[int, bytes]] = []
+        self._in_flight: list[tuple[int, bytes]] = []
         self._reconfiguration = 0  # the slot of the last configuration that was proposed
         self._tokens: list[object] = []
-        self._flying_tokens: list[object] = []
+        self._tokens_in_flight: list[object] = []
         self._successor: int | None = None
 
-        self._sign: tuple[int, ...] = ()  # the leader's last sign of life; () after a lost connection
-        self._silent_ms = self._back_ms = 0  # when the leader counts as silent; when all have had time to reconnect
+        self._last_sign: tuple[int, ...] = ()  # the leader's last sign of life; () after a lost connection
+        self._silent_ms = self._reconnected_ms = (
+            0  # when the leader counts as silent; when all have had time to reconnect
+        )
         self._missed = 0  # consecutive reads that did not find the leader's connection
         self._doubted_ms: int | None = None
 
@@ -153,7 +155,7 @@ class DatabaseLog:
 
     @property
     def last_proposed(self) -> int:
-        return self.chosen + len(self._flying) + len(self._next) if self.leads else 0
+        return self.chosen + len(self._in_flight) + len(self._next) if self.leads else 0
 
     @property
     def changing(self) -> bool:
@@ -205,21 +207,21 @@ class DatabaseLog:
 
     def compact(self, slot: int, chain: int) -> None:
         del chain
-        self._cut = slot
-        if self.ready and slot > self._saved and not self._task_running:
-            self._do(Save(self._term, Doubt.NONE))
+        self._own_snapshot = slot
+        if self.ready and slot > self._stored_snapshot and not self._task_running:
+            self._start_task(Save(self._term, Doubt.NONE))
         self._read_due |= bool(self._term)
 
     def installed(self, slot: int, configuration: Configuration, chain: int, promised: Ballot) -> None:
         assert not self.leads
         self._output.chosen = [entry for entry in self._output.chosen if entry.slot > slot]
         if slot > self.chosen:
-            self.chosen = self._cut = slot
+            self.chosen = self._own_snapshot = slot
             self.chain, self.configuration, self.promised = chain, configuration, max(self.promised, promised)
-            self._led, self._unanswered, self._read_due = False, None, True
+            self._was_last_leader, self._unanswered, self._read_due = False, None, True
 
     def finished(self) -> None:
-        """The chore is over. The next read shows what has come of it."""
+        """The task is over. The next read shows what has come of it."""
         self._task_running = False
 
     def step(self, source: int, message: PeerMessage) -> None:
@@ -242,7 +244,7 @@ class DatabaseLog:
             self._read_due, self.wake_ms = True, now_ms + self._timing.heartbeat_ms
         self.calm_until_ms = self.wake_ms
 
-    def pass_on(self, now_ms: int) -> None:
+    def set_time(self, now_ms: int) -> None:
         self._now_ms = now_ms
 
     @property
@@ -268,11 +270,11 @@ class DatabaseLog:
     def _write(self) -> Question | None:
         """A leader's next write. Any write confirms the tokens that were given before it is sent."""
         if self._next:
-            self._flying, self._next, self._next_bytes = self._next, [], 0
-            self._flying_tokens, self._tokens = self._tokens, []
+            self._in_flight, self._next, self._next_bytes = self._next, [], 0
+            self._tokens_in_flight, self._tokens = self._tokens, []
             first = self.chosen + 1
-            chain = _chain(self.chain, _entries(first, self.ballot, self._flying))
-            self._unanswered = Batch(first, self.chosen + len(self._flying), chain, msgpack.packb(self._flying))
+            chain = _chain(self.chain, _entries(first, self.ballot, self._in_flight))
+            self._unanswered = Batch(first, self.chosen + len(self._in_flight), chain, msgpack.packb(self._in_flight))
             append = Append(self._term, self._unanswered, begins=not self.ready)
             if self._successor is not None:
                 self._planned = Take(self._term, self._term + 1, self._successor, Doubt.NONE)
@@ -280,12 +282,12 @@ class DatabaseLog:
         if self._successor is not None:
             return Take(self._term, self._term + 1, self._successor, Doubt.NONE)
         if self._tokens:
-            self._flying_tokens, self._tokens = self._tokens, []
+            self._tokens_in_flight, self._tokens = self._tokens, []
             return Confirm(self._term)
         return None
 
-    def _do(self, chore: SnapshotTask) -> None:
-        self.snapshot_task, self._task_running = chore, True
+    def _start_task(self, task: SnapshotTask) -> None:
+        self.snapshot_task, self._task_running = task, True
 
     # --- what the database says
 
@@ -294,60 +296,60 @@ class DatabaseLog:
         asked, self._asked = self._asked, None
         match asked, answer:
             case Append(batch=batch), Written(done=True):
-                self._appended(batch)
+                self._on_appended(batch)
             case Confirm(), Written(done=True):
                 self._confirmed()
             case Take(term=term, leader=leader), Written(done=True):
-                self._taken(term, leader)
+                self._on_taken(term, leader)
             case Read(after=after), Found():
                 if after == self.chosen:  # else a snapshot has come meanwhile
                     self._read_due, self.wake_ms = False, self._now_ms + self._timing.heartbeat_ms
-                    self._found(answer)
+                    self._on_found(answer)
             case _, Written(done=False):
-                self._stand_back()
+                self._step_down()
             case _, Lost():
-                self._stand_back()
+                self._step_down()
                 self._read_due = not isinstance(asked, Read)  # at once, but not again and again
-                self._sign, self._doubted_ms, self._was_cut = (), None, True
+                self._last_sign, self._doubted_ms, self._was_disconnected = (), None, True
             case _:
                 raise AssertionError(asked, answer)
-        if self._ending and self._planned is None:
-            self.verdict = self._ending
+        if self._pending_verdict and self._planned is None:
+            self.verdict = self._pending_verdict
 
-    def _appended(self, batch: Batch) -> None:
+    def _on_appended(self, batch: Batch) -> None:
         if not self.leads:
             self._read_due = True
             if batch.first == self.chosen + 1:
                 self._choose(batch)
             return
-        self._hand_out(_entries(batch.first, self.ballot, self._flying), batch.chain)
-        self._flying, self.ready = [], True
+        self._deliver(_entries(batch.first, self.ballot, self._in_flight), batch.chain)
+        self._in_flight, self.ready = [], True
         self._confirmed()
         if self._next:
             self._ask()  # the database writes these while those are applied
 
     def _confirmed(self) -> None:
-        self._output.confirmed += self._flying_tokens
-        self._flying_tokens = []
+        self._output.confirmed += self._tokens_in_flight
+        self._tokens_in_flight = []
 
-    def _taken(self, term: int, leader: int) -> None:
-        self._stand_back()
+    def _on_taken(self, term: int, leader: int) -> None:
+        self._step_down()
         self.ballot = self.promised = Ballot(term, leader)
         if leader == self.replica:
             self._term = term
         else:
-            self.leader, self._led, self._read_due = leader or None, False, False
+            self.leader, self._was_last_leader, self._read_due = leader or None, False, False
             self.wake_ms = self._now_ms + self._timing.heartbeat_ms
 
-    def _stand_back(self) -> None:
+    def _step_down(self) -> None:
         self._term = self._next_bytes = self._reconfiguration = 0
         self.leads = self.ready = False
         self.leader = self._planned = self._successor = None
-        self._output.failed += self._flying_tokens + self._tokens
-        self._next, self._flying, self._tokens, self._flying_tokens = [], [], [], []
+        self._output.failed += self._tokens_in_flight + self._tokens
+        self._next, self._in_flight, self._tokens, self._tokens_in_flight = [], [], [], []
         self._read_due = True
 
-    def _found(self, found: Found) -> None:
+    def _on_found(self, found: Found) -> None:
         ours = self.configuration.cluster
         if not (found.group == ours or descends(found.group, ours) or descends(ours, found.group)):
             self.verdict = f"the database holds another group now, {found.group}, and not {ours}"
@@ -355,19 +357,19 @@ class DatabaseLog:
         # Whether commits wait for a standby is noted with a term, so a change of that takes a new one.
         is_ours = (found.term, found.leader, found.synchronous) == (self._term, self.replica, found.waits)
         if self._term and (not is_ours or (self.leads and found.last != self.chosen)):
-            self._stand_back()
+            self._step_down()
         # A restored backup names a leader of its time. Any term taken since would have recorded this location.
         is_past = found.term < self.promised.round and found.recorded != found.here
         if found.leader != self.replica and not is_past:
-            self._led, self._unanswered = False, None
+            self._was_last_leader, self._unanswered = False, None
         self.ballot = Ballot(found.term, found.leader)
         self.promised = max(self.promised, self.ballot)
-        self.told, self._saved = max(found.last, self.chosen), found.snapshot
+        self.told, self._stored_snapshot = max(found.last, self.chosen), found.snapshot
         if self.leads:
             if (members := self._members(found)) != self.configuration.members:
                 self.reconfigure(self.configuration._replace(epoch=self.configuration.epoch + 1, members=members))
         elif self._term:
-            self._begin(found)
+            self._prepare_to_lead(found)
         else:
             self._follow(found)
 
@@ -385,35 +387,39 @@ class DatabaseLog:
         awaited_ms = AWAITED_ELECTIONS * self._timing.election_ms
         waited_ms = 0 if self._doubted_ms is None else now_ms - self._doubted_ms
         knows_more = found.last < self.chosen
-        if self._lives(found) and not self._led:
+        if self._leader_is_alive(found) and not self._was_last_leader:
             self.leader = found.leader
             if not knows_more:
                 self._catch_up(found)
             elif waited_ms >= awaited_ms and found.doubt < Doubt.LOSS:
-                self._accuse(found)
+                self._report_divergence(found)
             return
         self.leader = None
-        if doubt >= Doubt.LOSS and not self._led and (found.leader or knows_more):
+        if doubt >= Doubt.LOSS and not self._was_last_leader and (found.leader or knows_more):
             # After the last leader, those go first who know more than the database.
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
-        elif doubt >= Doubt.LOSS and self._led and found.recorded != found.here:
+        elif doubt >= Doubt.LOSS and self._was_last_leader and found.recorded != found.here:
             # A later leader's whole term may be lost. Only that leader can see this, so it goes first.
-            stands = found.term < self.promised.round or now_ms >= self._back_ms
+            stands = found.term < self.promised.round or now_ms >= self._reconnected_ms
         else:
             # A leader's connection that is cut is there again by the next read.
-            stands = self._led or found.leader in {0, self.replica} or (self._missed != 1 and now_ms >= self._back_ms)
+            stands = (
+                self._was_last_leader
+                or found.leader in {0, self.replica}
+                or (self._missed != 1 and now_ms >= self._reconnected_ms)
+            )
         if stands:
             self._planned = Take(found.term, self.promised.round + 1, self.replica, doubt)
 
-    def _lives(self, found: Found) -> bool:
+    def _leader_is_alive(self, found: Found) -> bool:
         """Whether another replica leads, and gives signs of life."""
         now_ms, sign = self._now_ms, (found.term, found.beat, found.last)
-        if sign != self._sign or found.busy:
+        if sign != self._last_sign or found.busy:
             # The leader's queries take as long as ours.
             patience_ms = int(self._timing.election_ms * (1 + self._luck())) + 2 * (now_ms - self._asked_ms)
-            if not self._sign:
-                self._back_ms = now_ms + patience_ms
-            self._sign, self._silent_ms = sign, now_ms + patience_ms
+            if not self._last_sign:
+                self._reconnected_ms = now_ms + patience_ms
+            self._last_sign, self._silent_ms = sign, now_ms + patience_ms
         is_connected = any(member.id == found.leader for member, _ in found.servers)
         self._missed = 0 if is_connected else self._missed + 1
         return is_connected and found.leader != self.replica and now_ms < self._silent_ms
@@ -432,16 +438,16 @@ class DatabaseLog:
             if batch.first > self.chosen + 1:
                 break
             if batch.first <= self.chosen or not self._choose(batch):
-                self._accuse(found)
+                self._report_divergence(found)
                 return False
         if found.last == self.chosen and found.chain == self.chain:
             return True
         if found.batches and found.batches[-1].last == self.chosen < found.last:
             self._read_due = True
         elif found.snapshot <= self.chosen:
-            self._accuse(found)
+            self._report_divergence(found)
         elif not self._task_running:
-            self._do(Load())
+            self._start_task(Load())
         return False
 
     def _choose(self, batch: Batch) -> bool:
@@ -452,10 +458,10 @@ class DatabaseLog:
         except (ValueError, TypeError):
             return False
         if is_sound:
-            self._hand_out(entries, batch.chain)
+            self._deliver(entries, batch.chain)
         return is_sound
 
-    def _hand_out(self, entries: list[Entry], chain: int) -> None:
+    def _deliver(self, entries: list[Entry], chain: int) -> None:
         self.chosen, self.chain, self._unanswered = entries[-1].slot, chain, None
         self.told = max(self.told, self.chosen)
         self._output.chosen += entries
@@ -463,21 +469,21 @@ class DatabaseLog:
             if entry.kind == EntryKind.CONFIGURATION:
                 self.configuration = decode_configuration(entry.value)
 
-    def _accuse(self, found: Found) -> None:
+    def _report_divergence(self, found: Found) -> None:
         """Records a doubt and ends: the database's log differs from ours, and its leader cannot know what was lost."""
-        self.is_damaged = bool(self._term) and not self._was_cut and found.snapshot <= self.chosen
-        self._stand_back()
+        self.is_damaged = bool(self._term) and not self._was_disconnected and found.snapshot <= self.chosen
+        self._step_down()
         self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
-        self._ending = f"the database has lost or changed entries of the log near slot {self.chosen}"
+        self._pending_verdict = f"the database has lost or changed entries of the log near slot {self.chosen}"
 
     # --- from the term to the lead
 
-    def _begin(self, found: Found) -> None:
+    def _prepare_to_lead(self, found: Found) -> None:
         """Prepares to lead. The term is ours, and its commit has carried all earlier ones to the standby."""
         doubt = self._doubt(found)
         if self._task_running or (found.last >= self.chosen and not self._catch_up(found)):
             return
-        if doubt >= Doubt.LOSS and not self._led:
+        if doubt >= Doubt.LOSS and not self._was_last_leader:
             self._save(doubt)
         elif found.last < self.chosen:
             self._save(Doubt.NONE)
@@ -488,13 +494,13 @@ class DatabaseLog:
             self._lead(found, doubt)
 
     def _save(self, doubt: Doubt) -> None:
-        if self._cut == self.chosen:
-            self._do(Save(self._term, doubt))
+        if self._own_snapshot == self.chosen:
+            self._start_task(Save(self._term, doubt))
         else:
-            self.wants_cut = True
+            self.wants_snapshot = True
 
     def _lead(self, found: Found, doubt: Doubt) -> None:
-        self.leads = self._led = True
+        self.leads = self._was_last_leader = True
         self.leader = self.replica
         self._next = [(int(EntryKind.LEADS), encode_ballot(self.ballot))]
         cluster, epoch, _, settings = self.configuration

@@ -95,7 +95,7 @@ class Acceptor:
         """When the oldest batch was handed out that is not on disk yet."""
         return self._unsynced[0].taken_ms if self._unsynced else None
 
-    def stood_still(self, late_ms: int) -> None:
+    def paused(self, late_ms: int) -> None:
         """A stop of the process for so long; its disk may have finished long ago."""
         self._unsynced = deque(batch._replace(taken_ms=batch.taken_ms + late_ms) for batch in self._unsynced)
 

@@ -123,13 +123,13 @@ class Candidacy:
         base = log.chosen + 1
         last = max((slot for slot in self._found if slot >= base), default=base - 1)
         entries = []
-        reign = in_force
+        last_leads = in_force
         for slot in range(base, last + 1):
             found = self._found.get(slot)
-            if found is None or found.ballot < reign:
+            if found is None or found.ballot < last_leads:
                 entries.append(Entry(slot, self.ballot, int(EntryKind.NOOP), b""))
                 continue
             entries.append(found._replace(ballot=self.ballot))
             if found.kind == EntryKind.LEADS:
-                reign = max(reign, decode_ballot(found.value))
+                last_leads = max(last_leads, decode_ballot(found.value))
         return entries

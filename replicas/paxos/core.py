@@ -65,7 +65,7 @@ class Paxos:
     ) -> None:
         assert replica > 0
         self.replica = replica
-        self._obey(durable.configuration or configuration)
+        self._set_configuration(durable.configuration or configuration)
         self.ballot_in_force = NO_BALLOT  # the highest LEADS up to the floor, as far as it is known here
         self._timing = timing
         self._now_ms = now_ms
@@ -81,7 +81,7 @@ class Paxos:
         """Whether it is the leader, as far as it knows."""
         self._output = Output()
         self._known = self._log.chosen  # chosen, and in our log, though perhaps not on our disk yet
-        self._check = (0, 0)  # (slot, chain) that the leader has told and we have not reached
+        self._chain_check = (0, 0)  # (slot, chain) that the leader has told and we have not reached
         self._highest = self._acceptor.promised  # the highest ballot heard of
         self._beat_ms = now_ms  # when the next heartbeat, or the next sending of votes, is due
         self._deadline_ms = now_ms  # when a candidacy or a transfer is given up
@@ -266,13 +266,13 @@ class Paxos:
         if slot <= self._log.chosen:
             return
         if self._leadership is not None:
-            self._stand_back()  # more was chosen than its own count shows yet: rare, and simplest begun anew
+            self._step_down()  # more was chosen than its own count shows yet: rare, and simplest begun anew
         self._promise_at_least(promised)
         self._acceptor.restart(slot, chain)
         self._known = max(self._known, slot)
-        self._obey(configuration)
+        self._set_configuration(configuration)
         if self._candidacy is not None:
-            self._stand_back()
+            self._step_down()
         self._raise_floor()
 
     def note_ballot_in_force(self, ballot: Ballot) -> None:
@@ -378,13 +378,13 @@ class Paxos:
             following = self._following = Following(self._acceptor, ballot, source, base)
             self.calm_until_ms = 0
         if self._leadership is not None or self._candidacy is not None:
-            self._stand_back()
+            self._step_down()
         self._election.heard(source, self._now_ms)
         if heartbeat:
             following.beat_due = max(following.beat_due, heartbeat)
         following.commit = max(following.commit, commit)
-        if commit >= self._check[0]:
-            self._check = (commit, chain)
+        if commit >= self._chain_check[0]:
+            self._chain_check = (commit, chain)
         if following.received is not None or following.join():
             following.accept(message)
         else:
@@ -438,7 +438,7 @@ class Paxos:
         if message.ballot > promised:
             renewed = self._election.live_leader(self._now_ms) == source
             self._promise_at_least(message.ballot)
-            self._stand_back()
+            self._step_down()
             if renewed:
                 self._election.heard(source, self._now_ms)
         self._output.send_after_sync.append((source, self._promise_page(message)))
@@ -479,7 +479,7 @@ class Paxos:
             if message.chosen > self._known:
                 self._fetch(source, message.chosen)
             if message.promised >= candidacy.ballot and not candidacy.preparing:
-                self._stand()
+                self._start_pre_vote()
 
     def _on_take_over(self, message: TakeOver) -> None:
         following = self._following
@@ -495,7 +495,7 @@ class Paxos:
         self._transferring = False
         self._output.failed += self._confirmations.drop()
 
-    def _stand_back(self) -> None:
+    def _step_down(self) -> None:
         """Become a follower, of whichever leader is heard next."""
         self._leave_role()
         self._election.wait(self._now_ms)
@@ -514,7 +514,7 @@ class Paxos:
         self._deadline_ms = self._now_ms + self._election.draw_timeout_ms()
         self._beat_ms = self._now_ms + self._timing.heartbeat_ms
 
-    def _stand(self) -> None:
+    def _start_pre_vote(self) -> None:
         """Ask whether a candidacy would find a quorum, before it changes any state."""
         ballot = self._next_ballot()
         self._become_candidate(ballot, preparing=False, transfer=False)
@@ -540,15 +540,15 @@ class Paxos:
             self._advance_preparing(candidacy)
         elif candidacy is not None:
             if candidacy.ballot <= self._acceptor.promised:
-                self._stand()
+                self._start_pre_vote()
             elif candidacy.granted and not self._lags(candidacy):
                 self._prepare(transfer=False)
 
     def _advance_preparing(self, candidacy: Candidacy) -> None:
         if candidacy.ballot != self._acceptor.promised:
-            self._stand_back()
+            self._step_down()
         elif candidacy.complete(self._acceptor) and not self._lags(candidacy):
-            self._lead_after(candidacy)
+            self._become_leader(candidacy)
 
     def _lags(self, candidacy: Candidacy) -> bool:
         """Whether a voter knows more to be chosen than we do; then we are fetching it."""
@@ -558,7 +558,7 @@ class Paxos:
         self._fetch(*behind)
         return True
 
-    def _lead_after(self, candidacy: Candidacy) -> None:
+    def _become_leader(self, candidacy: Candidacy) -> None:
         """Phase 1 is done: propose again whatever may have been chosen, then LEADS, our first own entry."""
         recovered = candidacy.recovered(self._acceptor, self.ballot_in_force)
         self._candidacy = None
@@ -589,7 +589,7 @@ class Paxos:
             if leadership.followers[target].acked < leadership.last and not late:
                 return
             self._output.send_now.append((target, TakeOver(leadership.ballot)))
-        self._stand_back()
+        self._step_down()
 
     # --- the floor ----------------------------------------------------------------------------------------------------
 
@@ -602,7 +602,7 @@ class Paxos:
             self._known = held
         if self._known > log.chosen and (upto := min(self._known, self._acceptor.durable)) > log.chosen:
             self._deliver(upto)
-        slot, chain = self._check
+        slot, chain = self._chain_check
         if log.first - 1 <= slot <= log.chosen:
             own = log.chain if slot == log.chosen else log.chain_at(slot)
             assert own == chain, f"another value was chosen at or below slot {slot} elsewhere"
@@ -622,11 +622,11 @@ class Paxos:
                 # A late re-proposal of an older LEADS takes nothing back.
                 self.ballot_in_force = max(self.ballot_in_force, decode_ballot(entry.value))
             elif entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):
-                self._obey(decode_configuration(entry.value))
+                self._set_configuration(decode_configuration(entry.value))
         if self.configuration is not configuration:
             self._enter_epoch()
 
-    def _obey(self, configuration: Configuration) -> None:
+    def _set_configuration(self, configuration: Configuration) -> None:
         """These are the members from now on."""
         self.configuration = configuration
         self.calm_until_ms = 0
@@ -643,7 +643,7 @@ class Paxos:
             assert self._leadership.last == self._log.chosen, "something was proposed past a configuration entry"
             self._prepare(transfer=False)
         elif self._leadership is not None or self._candidacy is not None:
-            self._stand_back()
+            self._step_down()
 
     # --- catching up --------------------------------------------------------------------------------------------------
 
@@ -722,7 +722,7 @@ class Paxos:
         late_ms = now_ms - self.wake_ms
         self._now_ms = now_ms
         if late_ms > self._timing.election_ms // 2:
-            self._stood_still(late_ms)
+            self._allow_for_pause(late_ms)
         if self._leadership is not None:
             self._tick_leader(self._leadership)
         elif self._candidacy is not None:
@@ -741,17 +741,17 @@ class Paxos:
         is_busy = self._candidacy is not None or not self._is_member or self._catch_up.source is not None
         return 0 if is_busy else self._election.calm_until_ms
 
-    def pass_on(self, now_ms: int) -> None:
+    def set_time(self, now_ms: int) -> None:
         """It is now `now_ms`, before `calm_until_ms`: what `tick` would do."""
         self._now_ms = now_ms
 
-    def _stood_still(self, late_ms: int) -> None:
+    def _allow_for_pause(self, late_ms: int) -> None:
         """We were stopped, not the others: what they said meanwhile lies unread, so nobody is late yet."""
-        self._acceptor.stood_still(late_ms)
+        self._acceptor.paused(late_ms)
         self._deadline_ms += late_ms
-        self._election.stood_still(late_ms, self._now_ms + 2 * self._timing.heartbeat_ms)
+        self._election.paused(late_ms, self._now_ms + 2 * self._timing.heartbeat_ms)
         if self._leadership is not None:
-            self._leadership.stood_still(late_ms)
+            self._leadership.paused(late_ms)
 
     def _disk_hangs(self) -> bool:
         since_ms = self._acceptor.waiting_since_ms()
@@ -759,7 +759,7 @@ class Paxos:
 
     def _tick_leader(self, leadership: Leadership) -> None:
         if not leadership.has_quorum(self._now_ms, self._timing.election_ms):
-            self._stand_back()
+            self._step_down()
         elif self._transferring:
             self._transfer()
         elif self._disk_hangs():
@@ -767,7 +767,7 @@ class Paxos:
 
     def _tick_candidate(self, candidacy: Candidacy) -> None:
         if self._now_ms >= self._deadline_ms:
-            self._stand_again()
+            self._restart_election()
         elif self._now_ms >= self._beat_ms:
             self._beat_ms = self._now_ms + self._timing.heartbeat_ms
             self._ask_again(candidacy)
@@ -781,16 +781,16 @@ class Paxos:
                 self._output.send_now.append((member, PreVote(candidacy.ballot)))
         self._fetch_again()
 
-    def _stand_again(self) -> None:
+    def _restart_election(self) -> None:
         if self._disk_hangs() or not self._is_member:
-            self._stand_back()  # no promise of ours can become durable: leave it to the others
+            self._step_down()  # no promise of ours can become durable: leave it to the others
         else:
-            self._stand()
+            self._start_pre_vote()
 
     def _tick_follower(self) -> None:
         self._fetch_again()
         if self._now_ms >= self._election.deadline_ms:
-            self._stand_again()
+            self._restart_election()
 
     def _fetch_again(self) -> None:
         if self._known >= self._catch_up.target:

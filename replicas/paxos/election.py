@@ -11,13 +11,13 @@ from replicas.paxos.consensus import Timing
 class Election:
     """The clock side of elections; the votes are in candidate.py."""
 
-    __slots__ = ("_heard_ms", "_luck", "_patience_ms", "_timing", "deadline_ms", "leader")
+    __slots__ = ("_heard_ms", "_luck", "_timeout_ms", "_timing", "deadline_ms", "leader")
 
     def __init__(self, timing: Timing, luck: Callable[[], float], now_ms: int) -> None:
         self._timing = timing
         self._luck = luck
         self._heard_ms = now_ms
-        self._patience_ms = self.draw_timeout_ms()
+        self._timeout_ms = self.draw_timeout_ms()
         self.leader: int | None = None
         # A group that starts together has nobody to wait for; the pre-vote keeps a late one from disturbing.
         self.deadline_ms = now_ms + int(timing.election_ms * luck())
@@ -30,13 +30,13 @@ class Election:
         """`leader` said that it leads, and nothing that we promised contradicts it."""
         self.leader = leader
         self._heard_ms = now_ms
-        self.deadline_ms = now_ms + self._patience_ms
+        self.deadline_ms = now_ms + self._timeout_ms
 
     def wait(self, now_ms: int) -> None:
         """Nobody leads for now, and somebody may be about to: be patient once more, for another span."""
         self.leader = None
-        self._patience_ms = self.draw_timeout_ms()
-        self.deadline_ms = now_ms + self._patience_ms
+        self._timeout_ms = self.draw_timeout_ms()
+        self.deadline_ms = now_ms + self._timeout_ms
 
     def live_leader(self, now_ms: int) -> int | None:
         """The leader, if it was heard within the election timeout."""
@@ -47,7 +47,7 @@ class Election:
         """Before that time neither the leader nor this replica's patience changes by itself."""
         return min(self.deadline_ms, self._heard_ms + self._timing.election_ms)
 
-    def stood_still(self, late_ms: int, deadline_ms: int) -> None:
+    def paused(self, late_ms: int, deadline_ms: int) -> None:
         """A stop of the process for so long: nobody is late before it has read what lies unread."""
         self._heard_ms += late_ms
         self.deadline_ms = max(self.deadline_ms, deadline_ms)

@@ -170,8 +170,8 @@ class Leadership:
             self.sure_until_ms = heard_ms + span_ms
         return now_ms < self.sure_until_ms
 
-    def stood_still(self, late_ms: int) -> None:
-        """See Election.stood_still."""
+    def paused(self, late_ms: int) -> None:
+        """See Election.paused."""
         for follower in self.followers.values():
             follower.heard_ms += late_ms
 

@@ -30,34 +30,34 @@ class Acknowledgements:
     """By session, the call slots whose answer has arrived, and its number."""
 
     def __init__(self, now_ms: int) -> None:
-        self._late: _Held = {}
-        self._early: _Held = {}
+        self._newer: _Held = {}
+        self._older: _Held = {}
         """What had been said when it was looked last."""
-        self._look_ms = now_ms + HOLD_MS
+        self._due_ms = now_ms + HOLD_MS
 
     def said(self, word: Acknowledge) -> None:
         """By the client of that session."""
-        call_slots = self._late.setdefault(word.session, {})
+        call_slots = self._newer.setdefault(word.session, {})
         if len(call_slots) + len(word.answers) <= LANES_PER_SESSION_MAX:  # no client of ours has more
             call_slots.update(word.answers)
 
     def taken_back(self, word: Withdraw) -> None:
         """The caller of that call slot was interrupted before it could use what had arrived."""
-        for held in (self._late, self._early):
+        for held in (self._newer, self._older):
             held.get(word.session, {}).pop(word.call_slot, None)
 
     def of(self, session: int, machine: Machine) -> list[Acknowledge]:
         """What there is to say for that session now, as a list of at most one."""
-        call_slots = self._early.pop(session, {}) | self._late.pop(session, {})
+        call_slots = self._older.pop(session, {}) | self._newer.pop(session, {})
         answers = machine.unacknowledged(session, call_slots)
         return [Acknowledge(session, answers)] if answers else []
 
     def due(self, now_ms: int, machine: Machine) -> list[Acknowledge]:
         """What was held for long enough."""
-        if now_ms < self._look_ms:
+        if now_ms < self._due_ms:
             return []
-        self._look_ms = now_ms + HOLD_MS
-        early, self._early, self._late = self._early, self._late, {}
+        self._due_ms = now_ms + HOLD_MS
+        early, self._older, self._newer = self._older, self._newer, {}
         words = [
             Acknowledge(session, machine.unacknowledged(session, call_slots)) for session, call_slots in early.items()
         ]

@@ -16,7 +16,7 @@ __all__ = ["Age", "Ages"]
 LOOK_MS: Final = 1000
 """From one look to the next."""
 
-LOOKS_MAX: Final = 2000
+SAMPLES_MAX: Final = 2000
 """So many are kept before the old ones are thinned out: two years' need 1600."""
 
 PARTS: Final = 100
@@ -48,7 +48,7 @@ class Ages:
     """One replica's looks at its state, in memory only."""
 
     def __init__(self) -> None:
-        self._looks: list[_Sample] = []
+        self._samples: list[_Sample] = []
         self._told = 0
         self.due_ms = 0
         """When to look next."""
@@ -63,29 +63,29 @@ class Ages:
         late_ms, self.due_ms = now_ms - self.due_ms, now_ms + LOOK_MS
         if slot < told or late_ms > LOOK_MS:
             return
-        if self._looks and self._looks[-1].slot == slot:
-            self._looks[-1] = self._looks[-1]._replace(last_ms=now_ms)
+        if self._samples and self._samples[-1].slot == slot:
+            self._samples[-1] = self._samples[-1]._replace(last_ms=now_ms)
             return
-        self._looks.append(_Sample(slot, fence, now_ms, now_ms))
-        if len(self._looks) > LOOKS_MAX:
+        self._samples.append(_Sample(slot, fence, now_ms, now_ms))
+        if len(self._samples) > SAMPLES_MAX:
             self._thin_out(now_ms)
 
     def of_slot(self, slot: int, now_ms: int) -> Age:
         """Of what this entry brought about."""
-        return self._age(bisect_left(self._looks, slot, key=lambda look: look.slot), now_ms)
+        return self._age(bisect_left(self._samples, slot, key=lambda look: look.slot), now_ms)
 
     def of_fence(self, fence: int, now_ms: int) -> Age:
         """Of the grant with that fence."""
-        return self._age(bisect_left(self._looks, fence, key=lambda look: look.fence), now_ms)
+        return self._age(bisect_left(self._samples, fence, key=lambda look: look.fence), now_ms)
 
     def _age(self, at: int, now_ms: int) -> Age:
         """Of what came between the look before this one, and this one."""
-        least = now_ms - self._looks[at].first_ms if at < len(self._looks) else 0
-        return Age(least, now_ms - self._looks[at - 1].last_ms if at else None)
+        least = now_ms - self._samples[at].first_ms if at < len(self._samples) else 0
+        return Age(least, now_ms - self._samples[at - 1].last_ms if at else None)
 
     def _thin_out(self, now_ms: int) -> None:
-        kept = self._looks[:1]
-        for look in self._looks[1:]:
+        kept = self._samples[:1]
+        for look in self._samples[1:]:
             if (look.first_ms - kept[-1].last_ms) * PARTS >= now_ms - look.first_ms:
                 kept.append(look)
-        self._looks = kept
+        self._samples = kept

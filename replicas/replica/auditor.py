@@ -122,7 +122,7 @@ class Auditor:
     def __init__(self, paxos: Consensus, audit_ms: int, now_ms: int) -> None:
         self.doubted = False
         """Whether this replica is known to be wrong: it must serve nobody."""
-        self._doubt = ""  # what is to be said of it at the end
+        self._pending_verdict = ""  # what is to be said of it at the end
         self._is_found = False  # whether that names an object
         self._end_ms = 0
         self._unseen: dict[int, None] | None = None  # objects that nobody has compared since
@@ -139,9 +139,9 @@ class Auditor:
         self._last = 0  # the slot of the newest audit
         self._open: deque[AuditDigester] = deque()
         self._slots: dict[int, _Slot] = {}
-        self._told: set[int] = set()  # replicas that the log was told of
+        self._reported: set[int] = set()  # replicas that the log was told of
         self._hunted: set[int] = set()  # those that were known to be wrong before it was known where
-        self._doubted: set[tuple[int, ...]] = set()  # parts likewise
+        self._reported_parts: set[tuple[int, ...]] = set()  # parts likewise
 
     # --- as the leader
 
@@ -157,7 +157,7 @@ class Auditor:
         alone = len(self._paxos.configuration.members) == 1 and not machine.roster.newcomers
         return [] if alone else [codec.encode(self._round.next(machine, HUNT_PIECE if hunts else PIECE))]
 
-    def reign(self, now_ms: int) -> None:
+    def start_leading(self, now_ms: int) -> None:
         """It leads from now on: what an earlier leader has left to look at, nobody knows."""
         self._round = AuditCursor()
         self._next_ms = now_ms if now_ms < self._hunt_until_ms else now_ms + self._audit_ms
@@ -207,7 +207,7 @@ class Auditor:
         """Time has passed: some are not waited for any more."""
         self._now_ms = now_ms
         if self.doubted and now_ms >= self._end_ms:
-            self._verdict, self.busy = self._doubt, True
+            self._verdict, self.busy = self._pending_verdict, True
         for slot in self._slots.values():
             if slot.due_ms and now_ms >= slot.due_ms:
                 slot.due_ms = 0
@@ -239,20 +239,20 @@ class Auditor:
                 self._hunt_until_ms = self._now_ms + HUNT_MS
                 self._next_ms = min(self._next_ms, self._now_ms)
             if replica == own:
-                self._step_aside(_named(parts, inventory), inventory.slot, is_found=is_found)
-            elif is_found and replica not in self._told:
-                self._told.add(replica)
+                self._doubt_self(_named(parts, inventory), inventory.slot, is_found=is_found)
+            elif is_found and replica not in self._reported:
+                self._reported.add(replica)
                 self._notice(_of_another(replica, _named(parts, inventory), inventory.slot))
         doubted = tuple(findings.undecided)
-        if doubted and doubted not in self._doubted and (final or set(slot.accounts) >= set(members)):
-            self._doubted.add(doubted)
+        if doubted and doubted not in self._reported_parts and (final or set(slot.accounts) >= set(members)):
+            self._reported_parts.add(doubted)
             self._notice(_undecided(sorted(accounts), len(members), findings.undecided, inventory))
 
     def _notice(self, text: str) -> None:
         self._notices.append(text)
         self.busy = True
 
-    def _step_aside(self, names: str, slot: int, *, is_found: bool) -> None:
+    def _doubt_self(self, names: str, slot: int, *, is_found: bool) -> None:
         """It is this one: it serves nobody from now on, and ends when that is arranged and it is known where."""
         if not self.doubted:
             self.doubted = True
@@ -261,9 +261,9 @@ class Auditor:
         if is_found and not self._is_found:
             self._is_found = True
             self._end_ms = self._now_ms + LEAVE_MS
-        elif self._doubt:
+        elif self._pending_verdict:
             return
-        self._doubt = _of_this(self._paxos.replica, names, slot)
+        self._pending_verdict = _of_this(self._paxos.replica, names, slot)
 
 
 def _named(parts: list[int], inventory: AuditDigester) -> str:

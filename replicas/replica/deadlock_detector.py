@@ -58,14 +58,14 @@ class DeadlockDetector:
 
     Args:
         paxos: says who the members are, and whether this one is up to date.
-        hosting: its clients.
+        clients: its clients.
         rights: of those connections that may not use all namespaces.
 
     """
 
-    def __init__(self, paxos: Consensus, hosting: ClientTable, rights: Mapping[int, Rights]) -> None:
+    def __init__(self, paxos: Consensus, clients: ClientTable, rights: Mapping[int, Rights]) -> None:
         self._paxos = paxos
-        self._hosting = hosting
+        self._clients = clients
         self._rights = rights
         self.count = 0
         """How many were found since this replica was started."""
@@ -140,7 +140,7 @@ class DeadlockDetector:
     def _standing_still(self, machine: Machine) -> Generator[None, None, list[Waiter]]:
         """Who is first in a line as at the last look, where a client of ours holds something and waits itself."""
         former, self._fronts = self._fronts, {}
-        ours = map(machine.sessions.get, self._hosting.sessions)
+        ours = map(machine.sessions.get, self._clients.sessions)
         for session in [one for one in ours if one is not None and one.holdings and one.waits]:
             for held in tuple(session.holdings.values()):
                 self._fronts |= {line: next(iter(line)) for line in held.queues if line}
@@ -161,7 +161,7 @@ class DeadlockDetector:
                     asked.setdefault(session, ({}, []))[1].append(waiter.queue.owner)
             yield
         for session, (threads, objects) in asked.items():
-            known, connection = machine.sessions.get(session), self._hosting.connection(session)
+            known, connection = machine.sessions.get(session), self._clients.connection(session)
             yield
             if known is None or connection is None or not is_marked(known.nonce):  # older ones do not know the word
                 continue
@@ -192,7 +192,7 @@ class DeadlockDetector:
                 self._counted |= dict.fromkeys(found.waiters)
                 self.count += 1
             for session, own in calls.items():
-                if (connection := self._hosting.connection(session)) is None:
+                if (connection := self._clients.connection(session)) is None:
                     continue
                 raising = (
                     ((victim.call_slot, victim.number),) if victim is not None and victim.session == session else ()

@@ -46,15 +46,15 @@ class EarlyReleases:
             self._until_ms = now_ms + HOLD_MS
         self.held.append(held)
 
-    def let_go(self) -> None:
+    def flush(self) -> None:
         """They wait no longer."""
         self.held.clear()
 
-    def due_ms(self, lined_up: int, machine: Machine, now_ms: int) -> int:
+    def due_ms(self, queued: int, machine: Machine, now_ms: int) -> int:
         """When they are to be proposed: now, if so many commands are lined up that there is another, or if anybody
         would get what he waits for.
         """
-        if lined_up > len(self.held):
+        if queued > len(self.held):
             return now_ms
         for held in self.held:
             if isinstance(held, Replicated):

@@ -73,7 +73,7 @@ class _Run:
         self.state: tuple[int, ...] = ()
         """The name of the last state that was proposed."""
         self.calls: dict[Key, _Call] = {}
-        self.flying: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
+        self.in_flight: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
         """By name, entries that are not applied yet, each with what reads have seen in its state."""
         self.poison: dict[Key, tuple[Any, ...]] = {}
         """What has ended a host, and why: the leader answers it itself."""
@@ -116,16 +116,16 @@ class Executor:
 
     # --- from role to role
 
-    def reign(self, machine: Machine) -> None:
+    def start_leading(self, machine: Machine) -> None:
         """Its replica leads, and has applied all that was before."""
         if self._machine is not None or machine.limits.machine_version < HOSTS_SINCE:
             return
         self._machine, self._ballot = machine, machine.ballot_in_force
         for known in machine.registry.numbers.values():
             if isinstance(known, UserObject) and (known.waiting or known.missed or known.journal or known.due_ms):
-                self._go_on(self._run_of(known))
+                self._schedule(self._run_of(known))
 
-    def resign(self) -> list[Any]:
+    def stop_leading(self) -> list[Any]:
         """It leads no more. Returns the reads that have no answer; calls are pending where their clients are."""
         readings = [one.reading for run in self._runs.values() for one in run.calls.values() if one.reading]
         for number in self._hosts:
@@ -157,7 +157,7 @@ class Executor:
             return reading is None  # else it is asked again, on another connection
         run.calls[key] = _Call(body, call.arguments, reading)
         if run.host is None:
-            self._go_on(run)
+            self._schedule(run)
         else:
             self._ask(run, key, call.arguments, is_read=reading is not None)
         return True
@@ -176,15 +176,15 @@ class Executor:
                 self._stop(run)
                 run.due_ms, run.rests_until_ms = run.known.due_ms, 0
             elif word != Tag.CALL:
-                self._say(run, word, about)
+                self._send(run, word, about)
             elif key_of(about) not in run.calls:
                 self._ask(run, key_of(about), about.payload)
         if effects.ran is not None and (number := effects.ran[0].object) in self._runs:
             runs[number] = self._runs[number]
-            self._landed(runs[number], *effects.ran)
+            self._on_ran(runs[number], *effects.ran)
         for run in runs.values():
             if run.host is None:
-                self._go_on(run)
+                self._schedule(run)
 
     @property
     def has_objects(self) -> bool:
@@ -196,17 +196,17 @@ class Executor:
         for number in self.alarms.take(self.now_ms):
             run = self._runs[number]
             if run.host is not None:
-                self._ring(run)
-            self._go_on(run)
+                self._wake(run)
+            self._schedule(run)
         for number in self._idle.take(self.now_ms):
             run = self._runs[number]
-            if run.known.waiting or run.calls or run.flying:
+            if run.known.waiting or run.calls or run.in_flight:
                 run.used_ms = self.now_ms
             if self.now_ms < run.used_ms + IDLE_MS:
                 self._idle.set(number, run.used_ms + IDLE_MS)
             else:
                 self._stop(run)
-                self._go_on(run)
+                self._schedule(run)
 
     def host_said(self, number: int, message: Done | Failed) -> None:
         """A host has run something, or is no more."""
@@ -220,11 +220,11 @@ class Executor:
             run.asks_ms = self.now_ms + AGAIN_MS if message.asks_again else None
             if message.steps or message.change:
                 self._log(run, message)
-            if message.seen and run.flying:
-                run.flying[run.state] += message.seen
+            if message.seen and run.in_flight:
+                run.in_flight[run.state] += message.seen
             elif message.seen:
                 self._show(run, message.seen)
-            self._go_on(run)
+            self._schedule(run)
 
     def host_is_slow(self, number: int, slow: int, key: Key, for_ms: int) -> None:
         """That run takes long over a call: the other objects go on in another host."""
@@ -236,7 +236,7 @@ class Executor:
             del self._open[host.environment]
             for run in [run for run in host.runs.values() if run.number != slow]:
                 self._stop(run)
-                self._go_on(run)
+                self._schedule(run)
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
         """For people: objects whose host is busy with them, in which method, and for how many seconds."""
@@ -257,11 +257,11 @@ class Executor:
         if run.host is not None:
             run.used_ms = self.now_ms
             if run.due_ms is not None and self._is_due(run):
-                self._ring(run)
+                self._wake(run)
             waits = len(arguments) == 2 or arguments[2]
-            self._say(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
+            self._send(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
 
-    def _say(self, run: _Run, word: int, *about: Any) -> None:
+    def _send(self, run: _Run, word: int, *about: Any) -> None:
         """To its host, if it has one: the next one hears all that matters when it loads the object."""
         if run.host is not None:
             self._tell(run.host.number, (word, run.number, self.now_ms, about))
@@ -269,25 +269,25 @@ class Executor:
     def _is_due(self, run: _Run) -> bool:
         return run.due_ms is not None and max(run.due_ms, run.rests_until_ms) <= self.now_ms
 
-    def _ring(self, run: _Run) -> None:
+    def _wake(self, run: _Run) -> None:
         is_due = self._is_due(run)
         if is_due or (run.asks_ms is not None and run.asks_ms <= self.now_ms):
             run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host says them anew
-            self._say(run, Tag.RING, is_due)
+            self._send(run, Tag.RING, is_due)
 
-    def _go_on(self, run: _Run) -> None:
+    def _schedule(self, run: _Run) -> None:
         """Gives it to a host if there is something to do, and sets its alarm."""
         known = run.known
-        if run.host is None and not run.flying:
+        if run.host is None and not run.in_flight:
             by_itself = bool(known.missed or known.journal)
             run.due_ms = None if known.fault is not None else known.due_ms
             is_time = self._is_due(run) or (by_itself and run.rests_until_ms <= self.now_ms)
             if run.calls or (known.fault is None and (known.waiting or run.poison or is_time)):
-                self._begin(run)
+                self._load(run)
         times = [] if run.due_ms is None else [max(run.due_ms, run.rests_until_ms)]
         if run.host is not None:
             times += [run.asks_ms] if run.asks_ms is not None else []
-        elif run.flying:
+        elif run.in_flight:
             times = []
         elif run.rests_until_ms > self.now_ms:
             times.append(run.rests_until_ms)
@@ -295,7 +295,7 @@ class Executor:
             del self._runs[known.number]
         self.alarms.set(known.number, min(times) if times else None)
 
-    def _begin(self, run: _Run) -> None:
+    def _load(self, run: _Run) -> None:
         """From what the log has."""
         known = run.known
         run.state = known.state
@@ -315,10 +315,10 @@ class Executor:
         run.number, run.used_ms = next(self._numbers), self.now_ms
         host.runs[run.number] = run
         self._idle.set(known.number, self.now_ms + IDLE_MS)
-        self._say(run, Tag.LOAD, *known.for_host())
+        self._send(run, Tag.LOAD, *known.for_host())
         for session in known.missed:
-            self._say(run, Tag.LEFT, session)
-        self._ring(run)
+            self._send(run, Tag.LEFT, session)
+        self._wake(run)
         for key, one in run.calls.items():
             if known.waiting.find(*key) is None:
                 self._ask(run, key, one.arguments, is_read=one.reading is not None)
@@ -336,13 +336,13 @@ class Executor:
         host = run.host
         if host is None:
             return
-        self._say(run, Tag.DROP)
+        self._send(run, Tag.DROP)
         del host.runs[run.number]
-        self._part(run)
+        self._detach(run)
         if not host.runs and (self._open.get(host.environment) is not host or self.now_ms >= run.used_ms + IDLE_MS):
             self._end(host)
 
-    def _part(self, run: _Run) -> None:
+    def _detach(self, run: _Run) -> None:
         run.host = run.asks_ms = run.slow = None
         self._idle.set(run.known.number, None)
 
@@ -356,11 +356,11 @@ class Executor:
         """Whose fault it is hears of it, and all else goes on elsewhere. Where a host cannot be started, all hear."""
         self._end(host)
         for run in host.runs.values():
-            self._part(run)
+            self._detach(run)
             if failure.run == run.number or (not failure.run and failure.code):
                 self._blame(run, failure.key, failure.code, failure.why)
         for run in host.runs.values():
-            self._go_on(run)
+            self._schedule(run)
 
     def _blame(self, run: _Run, key: Key, code: str, why: str) -> None:
         keys = [key]
@@ -404,18 +404,18 @@ class Executor:
             return
         run.state = after
         for state, body in entries.items():
-            run.flying[state] = []
+            run.in_flight[state] = []
             self._propose(body)
 
-    def _landed(self, run: _Run, ran: Ran, counts: bool) -> None:
-        seen = run.flying.pop(ran.name, None)
+    def _on_ran(self, run: _Run, ran: Ran, counts: bool) -> None:
+        seen = run.in_flight.pop(ran.name, None)
         if seen is not None:
             for step, key, _ in ran.steps:
                 run.calls.pop(key, None)
                 if counts and step == Step.REFUSED:
                     run.poison.pop(key, None)
                 elif step == Step.WAITS and run.known.waiting.find(*key) is None:  # its withdrawal was first
-                    self._say(run, Tag.GONE, key)
+                    self._send(run, Tag.GONE, key)
         if counts and seen is not None:
             self._show(run, seen)
         elif counts or seen is not None:

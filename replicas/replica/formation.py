@@ -106,11 +106,11 @@ class Formation:
         self._heard: dict[int, FormationStatus] = {}
         self._output = FormationOutput()
         self._noticed: str | None = None
-        self._over = False  # refused: nothing is said any more
+        self._refused = False  # refused: nothing is said any more
         self._status_ms = now_ms
         if formation is not None:
             self._recover(formation)
-        self._go_on()
+        self._advance()
 
     def _recover(self, formation: bytes) -> None:
         self.phase = Phase(formation[0])
@@ -126,16 +126,16 @@ class Formation:
 
     def step(self, source: int, message: FormationStatus) -> None:
         """Replica `source` says what it is."""
-        if self._over or source not in self._others():
+        if self._refused or source not in self._others():
             return
         self._heard[source] = message
         if message.phase < Phase.FORMED and (self.phase is Phase.FORMED or message.phase < self.phase):
             self._output.send.append((source, self._status()))
-        self._go_on()
+        self._advance()
 
     def tick(self, now_ms: int) -> None:
         """It is now `now_ms`; to be called by `wake_ms`."""
-        if self._over or self.phase is Phase.FORMED or now_ms < self._status_ms:
+        if self._refused or self.phase is Phase.FORMED or now_ms < self._status_ms:
             return
         self._status_ms = now_ms + STATUS_MS
         self._tell_all()
@@ -143,7 +143,7 @@ class Formation:
     @property
     def wake_ms(self) -> int | None:
         """When tick() is due; None when it is not needed any more."""
-        return None if self._over or self.phase is Phase.FORMED else self._status_ms
+        return None if self._refused or self.phase is Phase.FORMED else self._status_ms
 
     def take(self) -> FormationOutput:
         """Everything that has become due since the last take."""
@@ -152,7 +152,7 @@ class Formation:
 
     # --- from phase to phase ------------------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         if self.phase is Phase.EMPTY:
             self._from_empty()
         if self.phase is Phase.PREPARED:
@@ -161,7 +161,7 @@ class Formation:
     def _from_empty(self) -> None:
         for status in self._heard.values():
             if status.phase > Phase.EMPTY:
-                self._take_over(status.configuration)
+                self._adopt(status.configuration)
                 return
         others = self._others()
         if len(self._heard) < len(others):
@@ -180,15 +180,15 @@ class Formation:
                 " those replicas again."
             )
         elif self.replica == 1:
-            self._move(Phase.PREPARED, self._draw_up())
+            self._move(Phase.PREPARED, self._first_configuration())
 
-    def _draw_up(self) -> Configuration:
+    def _first_configuration(self) -> Configuration:
         incarnations = {other: status.incarnation for other, status in self._heard.items()}
         incarnations[self.replica] = self._incarnation
         members = tuple(Member(i, address, incarnations[i]) for i, address in enumerate(self._addresses, 1))
         return Configuration(self._cluster, 1, members, self._settings)
 
-    def _take_over(self, configuration: Configuration) -> None:
+    def _adopt(self, configuration: Configuration) -> None:
         """Somebody has a configuration. It is for us if it names us, as we are, in the place that we were given."""
         own = [member for member in configuration.members if member.id == self.replica]
         if not own or own[0].incarnation != self._incarnation:
@@ -250,7 +250,7 @@ class Formation:
         self._output.send += [(other, status) for other in self._others()]
 
     def _refuse(self, sentence: str) -> None:
-        self._over = True
+        self._refused = True
         self._output.send.clear()
         self._output.refused = sentence
 

@@ -33,8 +33,8 @@ class Forwarding:
     knows of one of those must not make it take the middle of a new one.
     """
 
-    def __init__(self, hosting: ClientTable, now_ms: int, life: int) -> None:
-        self._hosting = hosting
+    def __init__(self, clients: ClientTable, now_ms: int, life: int) -> None:
+        self._clients = clients
         self.unsent: list[bytes] = []
         """What `take` has to pass on."""
         self._stream = life
@@ -52,14 +52,14 @@ class Forwarding:
 
     def begin(self, now_ms: int) -> None:
         """A new stream, with all that is pending: there is a new leader, a new link to it, or a gap."""
-        self.unsent = list(self._hosting.pending)
+        self.unsent = list(self._clients.pending)
         self._stream += 1
         self._number = 0
         self._quiet_since_ms = now_ms
         self._broken = False
 
     def missed(self, stream: int) -> None:
-        """The leader has seen a gap in this stream. `mend` sees to it, so that a link that is too narrow for all that
+        """The leader has seen a gap in this stream. `retry` sees to it, so that a link that is too narrow for all that
         is pending is not filled with copies of it as fast as the leader can say so.
         """
         self._broken = self._broken or stream == self._stream
@@ -67,13 +67,13 @@ class Forwarding:
     def applied(self, body: bytes, now_ms: int) -> Pending:
         """Apply sees this pending command, so the stream flows. Returns as `ClientTable.applied`."""
         self._quiet_since_ms = now_ms
-        return self._hosting.applied(body)
+        return self._clients.applied(body)
 
-    def mend(self, now_ms: int) -> None:
+    def retry(self, now_ms: int) -> None:
         """Time has passed: if the stream has run dry with something pending, it has a gap, too."""
         if self._broken:
             self.begin(now_ms)
-        elif not self._hosting.pending or self.unsent:
+        elif not self._clients.pending or self.unsent:
             self._quiet_since_ms = now_ms
         elif now_ms - self._quiet_since_ms >= RETRY_MS:
             self.begin(now_ms)

@@ -63,7 +63,7 @@ class KnownPeers:
                 del self._met[next(iter(self._met))]
             self._seen = -1
 
-    def exchanged(self, machine: Machine) -> None:
+    def state_replaced(self, machine: Machine) -> None:
         """The state has leapt to that of a peer's snapshot."""
         self.ruling_since = machine.applied
         self._seen = -1

@@ -23,35 +23,35 @@ class LastHeard:
         self._ballot = machine.ballot_in_force
         self.heard: set[int] = set(machine.sessions)
         """Whose keepalives the leader in force may acknowledge."""
-        self._is_told = False
+        self._leader_logs = False
         """Whether that leader has said that it tells; those of version 0.1.0 acknowledge without a word in the log."""
         self._since_ms: dict[int, int] = {}
-        self._ending: set[int] = set()
+        self._undated: set[int] = set()
         """Their time begins with the next look at the clock: the last one may be older than what was heard since."""
 
     def tick(self, now_ms: int) -> None:
         """It is so late."""
-        if self._ending:
-            self._since_ms.update(dict.fromkeys(self._ending, now_ms))
-            self._ending.clear()
+        if self._undated:
+            self._since_ms.update(dict.fromkeys(self._undated, now_ms))
+            self._undated.clear()
 
     def since_ms(self, session: int, now_ms: int) -> int:
         """From when its lease counts under a leader that begins now."""
-        return now_ms if session in self._ending else self._since_ms.get(session, now_ms)
+        return now_ms if session in self._undated else self._since_ms.get(session, now_ms)
 
     def applied(self, effects: Effects) -> None:
         """An entry was applied."""
         sessions = self._machine.sessions
         if self._machine.ballot_in_force != self._ballot:
             self._ballot = self._machine.ballot_in_force
-            self._ending.update(self.heard if self._is_told else sessions)
-            self.heard, self._is_told = set(), False
+            self._undated.update(self.heard if self._leader_logs else sessions)
+            self.heard, self._leader_logs = set(), False
         self.heard.update(session for session, _ in effects.opened)
         self.heard.update(effects.resumed)
         if effects.heard is not None:
-            self._is_told = True
+            self._leader_logs = True
             self.heard.update(session for session in effects.heard if session in sessions)
         for session in effects.ended:
             self.heard.discard(session)
-            self._ending.discard(session)
+            self._undated.discard(session)
             self._since_ms.pop(session, None)

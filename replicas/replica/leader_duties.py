@@ -60,12 +60,12 @@ class LeaderDuties:
         ballot: the one in force.
         namespace_term_ms: how long after its last session a namespace's automatic objects are put back.
         now_ms: when it begins.
-        silence: what this replica knows of the time before.
+        last_heard: what this replica knows of the time before.
 
     """
 
     def __init__(
-        self, machine: Machine, ballot: Ballot, namespace_term_ms: int, now_ms: int, silence: LastHeard
+        self, machine: Machine, ballot: Ballot, namespace_term_ms: int, now_ms: int, last_heard: LastHeard
     ) -> None:
         assert machine.ballot_in_force == ballot
         self._machine = machine
@@ -75,16 +75,16 @@ class LeaderDuties:
         self._namespaces: Leases[str] = Leases()
         # Sessions that an Expire was proposed for. From then on nothing of them is acknowledged: a client whose
         # keepalive came after it must not believe in a lease that the log is about to end.
-        self._doomed: set[int] = set()
-        self.sparing = GracePeriod(machine)
+        self._expiring: set[int] = set()
+        self.grace = GracePeriod(machine)
         self._waiting: list[Reading] = []
-        self._last_heard = silence
+        self._last_heard = last_heard
         self._unlogged: dict[int, PendingKeepalive] = {}
         """By session, the last keepalive that is acknowledged once the log says that the session is heard of."""
         self._to_log: list[int] = []
-        self._is_told = not machine.sessions
+        self._has_logged = not machine.sessions
         for session in machine.sessions:
-            self._renew(session, silence.since_ms(session, now_ms))
+            self._renew(session, last_heard.since_ms(session, now_ms))
         for namespace in machine.idle_namespaces:
             self._namespaces.renew(namespace, now_ms, namespace_term_ms)
 
@@ -97,9 +97,9 @@ class LeaderDuties:
         for session in effects.resumed:
             self._came_back(session, now_ms)
         for session in effects.ended:
-            self._doomed.discard(session)
+            self._expiring.discard(session)
             self._sessions.drop(session)
-            self.sparing.spared.pop(session, None)
+            self.grace.spared.pop(session, None)
         for namespace in effects.idle:
             self._namespaces.renew(namespace, now_ms, self._namespace_term_ms)
         logged = [self._unlogged.pop(session, None) for session in effects.heard or ()]
@@ -112,7 +112,7 @@ class LeaderDuties:
 
     def serves(self, session: int) -> bool:
         """Whether a keepalive of this session may still be acknowledged."""
-        return session in self._machine.sessions and session not in self._doomed
+        return session in self._machine.sessions and session not in self._expiring
 
     def heard(self, keepalive: PendingKeepalive) -> bool:
         """A confirmed keepalive: the lease runs from when it was heard. False: it is not to be acknowledged, or not
@@ -132,15 +132,15 @@ class LeaderDuties:
     @property
     def due(self) -> bool:
         """Whether there is any news, or a read that may be answered."""
-        return bool(self._waiting or self._to_log or not self._is_told)
+        return bool(self._waiting or self._to_log or not self._has_logged)
 
     def news(self) -> list[bytes]:
         """What is to be proposed so that keepalives can be acknowledged. The first one comes in any case: without it,
         the next leader would have to believe that all were.
         """
-        if self._is_told and not self._to_log:
+        if self._has_logged and not self._to_log:
             return []
-        sessions, self._to_log, self._is_told = self._to_log, [], True
+        sessions, self._to_log, self._has_logged = self._to_log, [], True
         starts = range(0, max(len(sessions), 1), HEARD_AT_ONCE)
         parts = [tuple(sessions[start : start + HEARD_AT_ONCE]) for start in starts]
         return [log_commands.codec.encode(log_commands.Hears(part, *self._ballot)) for part in parts]
@@ -159,10 +159,10 @@ class LeaderDuties:
         proposals: list[bytes] = []
         for session in self._sessions.due(now_ms, ENDED_AT_ONCE):
             known = self._machine.sessions.get(session)
-            if known is not None and self.sparing.spares(known, now_ms, is_here=is_here(session)):
+            if known is not None and self.grace.spares(known, now_ms, is_here=is_here(session)):
                 self._sessions.renew(session, now_ms, LOOK_MS)
             elif known is not None:
-                proposals.append(self._doom(session))
+                proposals.append(self._expire(session))
         for namespace in self._namespaces.due(now_ms, ENDED_AT_ONCE):
             epoch = self._machine.idle_namespaces.get(namespace)
             if epoch is not None:
@@ -174,18 +174,18 @@ class LeaderDuties:
         ends: list[bytes] = []
         for body in bodies:
             with suppress(ProtocolError):  # apply makes nothing of it either
-                ends += map(self._doom, self.sparing.in_the_way_of(log_commands.codec.decode(body)))
+                ends += map(self._expire, self.grace.in_the_way_of(log_commands.codec.decode(body)))
         return ends
 
     @property
     def is_ending_sessions(self) -> bool:
         """Whether an `Expire` is on its way."""
-        return bool(self._doomed)
+        return bool(self._expiring)
 
-    def _doom(self, session: int) -> bytes:
-        self._doomed.add(session)
+    def _expire(self, session: int) -> bytes:
+        self._expiring.add(session)
         self._sessions.drop(session)
-        self.sparing.spared.pop(session, None)
+        self.grace.spared.pop(session, None)
         return log_commands.codec.encode(
             log_commands.Expire(session, self._machine.sessions[session].epoch, *self._ballot)
         )
@@ -196,11 +196,11 @@ class LeaderDuties:
 
     def _came_back(self, session: int, now_ms: int) -> None:
         # Its epoch was raised, so an Expire that is on its way will be ignored.
-        self._doomed.discard(session)
+        self._expiring.discard(session)
         self._renew(session, now_ms)
 
     def _renew(self, session: int, heard_ms: int) -> None:
-        self.sparing.spared.pop(session, None)
+        self.grace.spared.pop(session, None)
         known = self._machine.sessions.get(session)
         if known is not None:
             self._sessions.renew(session, heard_ms, known.ttl_ms)

@@ -20,7 +20,7 @@ from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Expire
 from replicas.replica.acknowledgements import HOLD_MS
 
-__all__ = ["ELSEWHERE_MS", "Neighbours"]
+__all__ = ["ELSEWHERE_MS", "LocalSessions"]
 
 ELSEWHERE_MS: Final = 4 * HOLD_MS
 """How long another replica may take to pass on what was said to it, of which it holds some for up to `2 * HOLD_MS`."""
@@ -35,7 +35,7 @@ class _Death(NamedTuple):
     told: bool
 
 
-class Neighbours:
+class LocalSessions:
     """The sessions whose processes run on this replica's machine.
 
     Args:
@@ -53,7 +53,7 @@ class Neighbours:
         """The epoch that a session had when its client came to this replica last."""
         self._dead: dict[int, _Death | None] = {}
 
-    def exchanged(self, machine: Machine) -> dict[int, int]:
+    def state_replaced(self, machine: Machine) -> dict[int, int]:
         """There is another state. Returns the sessions with a process to be watched from now on, or 0: no more."""
         found = {session.id: process_in(session.nonce, self._pid_space) for session in machine.sessions.values()}
         return self._changed(list(found.items()), self._living - found.keys())

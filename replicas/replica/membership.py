@@ -73,19 +73,19 @@ class Membership:
 
     # --- from role to role
 
-    def reign(self, now_ms: int) -> None:
+    def start_leading(self, now_ms: int) -> None:
         """It leads, and may answer for the group."""
         self._reconfiguration = Reconfiguration(self._paxos, self._machine, now_ms)
         self._requests = MemberRequests(self._paxos, self._machine, self._reconfiguration, self._genesis, self._submit)
 
-    def resign(self) -> None:
+    def stop_leading(self) -> None:
         """It leads no more."""
         self._reconfiguration = self._requests = None
 
-    def exchanged(self, machine: Machine) -> None:
+    def state_replaced(self, machine: Machine) -> None:
         """The state is that of a peer's snapshot now."""
         self._machine = machine
-        self.known_peers.exchanged(machine)
+        self.known_peers.state_replaced(machine)
 
     def applied(self, entry: Entry) -> None:
         """The machine has applied this entry."""
@@ -139,7 +139,7 @@ class Membership:
             return refuse(str(error))
 
     def _decide(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer | None:
-        """None unless this replica leads. A question can make it hand over a turn before `resign` is called."""
+        """None unless this replica leads. A question can make it hand over a turn before `stop_leading` is called."""
         if self._requests is None or not self._paxos.ready:
             return None
         if question.startswith(class_requests.PREFIX):
@@ -151,7 +151,7 @@ class Membership:
     def tick(self, now_ms: int, snapshot: tuple[int, int], output: ReplicaOutput) -> None:
         """To be called often. `snapshot`: bytes of one on its way here, and of the whole."""
         if self._reconfiguration is not None:
-            self._reconfiguration.go_on(now_ms)
+            self._reconfiguration.promote(now_ms)
         elif self._paxos.role is Role.LEARNER:
             self._report(now_ms, snapshot, output)
         elif self._say_ms:

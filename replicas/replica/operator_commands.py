@@ -19,7 +19,7 @@ from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Delete, Forced, Logged
 from replicas.objects.base import Release, Replicated
 
-__all__ = ["QUESTIONS", "OperatorCommands", "told"]
+__all__ = ["QUESTIONS", "OperatorCommands", "log_line"]
 
 QUESTIONS: Final = frozenset({"delete", "release", "end"})
 
@@ -96,7 +96,7 @@ def _is_done(forced: Forced, machine: Machine) -> bool:
     return known is None or not known.releases(forced.fence)
 
 
-def told(forced: Forced, machine: Machine) -> str:
+def log_line(forced: Forced, machine: Machine) -> str:
     """What each replica's log says of it."""
     if forced.fence:
         what = f"the lock {forced.name!r} of {forced.namespace!r} was taken from session {forced.session}"

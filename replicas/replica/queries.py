@@ -28,7 +28,7 @@ def role_of(paxos: Consensus) -> str:
     return _ROLES.get(paxos.role, "follower")
 
 
-def status(paxos: Consensus, machine: Machine, hosting: ClientTable, snapshot_slot: int) -> dict[str, Any]:
+def status(paxos: Consensus, machine: Machine, clients: ClientTable, snapshot_slot: int) -> dict[str, Any]:
     """What `dthreading status` shows of a replica, besides what only its shell knows."""
     return {
         "replica": paxos.replica,
@@ -41,8 +41,8 @@ def status(paxos: Consensus, machine: Machine, hosting: ClientTable, snapshot_sl
         "applied": machine.applied,
         "snapshot": snapshot_slot,
         "digest": machine.digest.hex(),
-        "connections": len(hosting.connections),
-        "pending": len(hosting.pending),
+        "connections": len(clients.connections),
+        "pending": len(clients.pending),
         **machine.describe("status"),
     }
 

@@ -126,7 +126,7 @@ class Reconfiguration:
 
     # --- what comes next
 
-    def go_on(self, now_ms: int) -> None:
+    def promote(self, now_ms: int) -> None:
         """Makes newcomers members, when it is time for that."""
         newcomers = self._machine.roster.newcomers
         if not newcomers or self._paxos.changing:

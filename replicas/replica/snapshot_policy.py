@@ -15,7 +15,7 @@ from replicas.paxos.consensus import Consensus
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk, SnapshotWork
 from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
 
-__all__ = ["SnapshotCut", "SnapshotFetch"]
+__all__ = ["SnapshotFetch", "SnapshotTaker"]
 
 ENTRIES: Final = 50_000
 """Entries applied since the last snapshot that make it time for another: a few seconds of replay after a restart."""
@@ -38,7 +38,7 @@ class _SnapshotInProgress(NamedTuple):
     writer: SnapshotWriter
 
 
-class SnapshotCut:
+class SnapshotTaker:
     """When and how this replica writes snapshots of its own state."""
 
     def __init__(self, slot: int) -> None:

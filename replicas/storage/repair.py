@@ -22,7 +22,7 @@ from replicas.storage.recovery import LogState, load_segment
 from replicas.storage.segments import Segment, SegmentMaker, segment_indexes, segment_name
 
 
-def mend(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
+def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
     """Makes `state` true of the disk. Returns the segment to append to and the maker of the next."""
     assert state.rot is None
     segment = state.segments[-1]

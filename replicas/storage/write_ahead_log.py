@@ -14,7 +14,7 @@ from replicas.storage import batches
 from replicas.storage.files import SECTOR, Disk, Fuse, StorageFailed
 from replicas.storage.records import encode_entry
 from replicas.storage.recovery import LogState
-from replicas.storage.repair import mend
+from replicas.storage.repair import repair
 
 
 class WriteAheadLog:
@@ -23,7 +23,7 @@ class WriteAheadLog:
     def __init__(self, disk: Disk, state: LogState, fuse: Fuse, segment_bytes: int) -> None:
         self._disk = disk
         self._fuse = fuse
-        self._file, self._maker = mend(disk, state, segment_bytes)
+        self._file, self._maker = repair(disk, state, segment_bytes)
         # Invariants: segments are in order of their indexes, without a gap; batches go into the last.
         self._segments = state.segments
         self._position = state.position

@@ -69,7 +69,7 @@ class Server:
         log.tick(now_ms)
         while self.ask():
             pass
-        if log.wants_cut:
+        if log.wants_snapshot:
             self.cut()
         task, log.snapshot_task = log.snapshot_task, None
         if isinstance(task, Save):
@@ -84,7 +84,7 @@ class Server:
         log.finished()
 
     def cut(self) -> None:
-        log, log.wants_cut = self.log, False
+        log, log.wants_snapshot = self.log, False
         self.snapshot = SnapshotHeader(log.chosen, log.configuration, log.chain, b"", log.promised), [*self.state]
         log.compact(log.chosen, log.chain)
 

@@ -496,7 +496,7 @@ def test_the_ballot_in_force_never_falls(older: Ballot) -> None:
     paxos = core()
     values = (encode_ballot(Ballot(5, 2)), encode_ballot(older))
     paxos.step(2, Accept(Ballot(6, 2), 1, 1, bytes([leads, leads]), values, 2, 0, 0))
-    paxos._check = (0, 0)
+    paxos._chain_check = (0, 0)
     settle(paxos)
     assert paxos.chosen == 2
     assert paxos.ballot_in_force == Ballot(5, 2)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.replica.ages import LOOK_MS, LOOKS_MAX, Ages
+from replicas.replica.ages import LOOK_MS, SAMPLES_MAX, Ages
 
 YEAR_MS = 365 * 86_400_000
 
@@ -43,7 +43,7 @@ def test_looks_of_years_fit_and_tell_each_age_to_a_hundredth() -> None:
         now_ms += LOOK_MS if step < 5_000 else max(LOOK_MS, now_ms // 2_000)  # as seldom as still makes old ones thin
         ages.due_ms = now_ms
         ages.look(step, now_ms, 0, now_ms)
-        assert len(ages._looks) <= LOOKS_MAX
+        assert len(ages._samples) <= SAMPLES_MAX
     for ago_ms in 10_000, 3_600_000, 40 * 86_400_000, YEAR_MS:
         least_ms, most_ms = ages.of_fence(now_ms - ago_ms, now_ms)
         assert least_ms <= ago_ms <= most_ms

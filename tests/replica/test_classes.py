@@ -207,7 +207,7 @@ def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxe
         boxes.call(call_slot, "call", "put", call_slot)
     for call_slot in (0, 2):
         ((_, host),) = boxes.hand()
-        (run,) = boxes.replicas[boxes.at]._running._hosts[host].runs
+        (run,) = boxes.replicas[boxes.at]._executor._hosts[host].runs
         boxes.replicas[boxes.at].host_said(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
         boxes.settle()
     boxes.call(9, "look", "all")

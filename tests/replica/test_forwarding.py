@@ -64,16 +64,16 @@ def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> No
     hosting, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
     assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
-    forwarding.mend(2 * RETRY_MS - 2)
+    forwarding.retry(2 * RETRY_MS - 2)
     assert not forwarding.unsent, "it flows: something was applied a moment ago"
-    forwarding.mend(2 * RETRY_MS - 1)
+    forwarding.retry(2 * RETRY_MS - 1)
     (again,) = forwarding.take()
     assert again.bodies == (b"one", b"three")
     assert again.number == 0
     assert again.stream > first.stream
     for body in (b"one", b"three"):
         assert forwarding.applied(body, 2 * RETRY_MS)[0] == 1
-    forwarding.mend(9 * RETRY_MS)
+    forwarding.retry(9 * RETRY_MS)
     assert not forwarding.unsent, "nothing is pending"
     assert not hosting.pending
 
@@ -130,12 +130,12 @@ def test_a_stream_with_a_gap_begins_again_soon_and_once() -> None:
     (lost,) = forwarding.take()
     forwarding.missed(lost.stream)
     assert not forwarding.unsent, "not as fast as a leader can say so"
-    forwarding.mend(20)
+    forwarding.retry(20)
     (again,) = forwarding.take()
     assert (again.number, again.bodies) == (0, (b"one",))
     assert again.stream > lost.stream
     forwarding.missed(lost.stream)
-    forwarding.mend(40)
+    forwarding.retry(40)
     assert not forwarding.unsent, "that gap was mended"
 
 
@@ -145,7 +145,7 @@ def test_a_gap_is_mended_although_nothing_is_pending_any_more() -> None:
     (lost,) = forwarding.take()
     assert forwarding.applied(b"one", 1)[0] == 1
     forwarding.missed(lost.stream)
-    forwarding.mend(20)
+    forwarding.retry(20)
     hosting.add(b"two", 1)
     forwarding.add(b"two")
     (after,) = forwarding.take()

@@ -17,7 +17,7 @@ from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk
 from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest
-from replicas.replica.snapshot_policy import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, SnapshotCut, SnapshotFetch
+from replicas.replica.snapshot_policy import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, SnapshotFetch, SnapshotTaker
 from tests.replica.harness import Group
 
 # --- our own ----------------------------------------------------------------------------------------------------------
@@ -25,7 +25,7 @@ from tests.replica.harness import Group
 
 @pytest.mark.parametrize(("size", "count"), [(10, ENTRIES), (LOG_BYTES // 8, 8), (LOG_BYTES + 1, 1)])
 def test_a_snapshot_is_due_after_so_many_entries_or_so_many_bytes(size: int, count: int) -> None:
-    cutting = SnapshotCut(0)
+    cutting = SnapshotTaker(0)
     for _ in range(count - 1):
         cutting.applied(size)
     assert not cutting.busy
@@ -80,7 +80,7 @@ def test_it_carries_the_promise_and_not_the_ballot_in_force(monkeypatch: pytest.
     core = group.replicas[leader]
     promised = Ballot(core.paxos.promised.round + 5, core.paxos.promised.replica)
     core.paxos._promise_at_least(promised)
-    cutting = SnapshotCut(0)
+    cutting = SnapshotTaker(0)
     cutting.applied(LOG_BYTES)
     (begun,) = cutting.work(core.machine, core.paxos)
     assert isinstance(begun, BeginSnapshot)
@@ -91,7 +91,7 @@ def test_what_comes_while_one_is_written_counts_for_the_next(monkeypatch: pytest
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     group.settle()
-    cutting = SnapshotCut(0)
+    cutting = SnapshotTaker(0)
     for _ in range(20):
         cutting.applied(1)
     assert [type(work) for work in cutting.work(core.machine, core.paxos)] == [BeginSnapshot]
@@ -120,7 +120,7 @@ def test_the_log_is_forgotten_only_up_to_a_snapshot_that_is_on_disk(monkeypatch:
 def test_a_state_that_was_exchanged_has_no_snapshot_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
-    cutting = SnapshotCut(0)
+    cutting = SnapshotTaker(0)
     cutting.applied(LOG_BYTES)
     cutting.work(core.machine, core.paxos)
     cutting.applied(LOG_BYTES - 1)

@@ -227,7 +227,7 @@ class HostProcess(Process):
         replica.machine.applied = SLOT - 1
         replica.machine.digest = b""
         replica.machine._effects = None  # type: ignore[assignment]
-        replica._cutting._entries = replica._cutting._bytes = 0
+        replica._snapshots._entries = replica._snapshots._bytes = 0
 
     # --- what may happen
 
@@ -259,7 +259,7 @@ class HostProcess(Process):
             deposed = any(isinstance(item, Deposed) and item.ballot > replica.paxos.ballot for item in inbox)
             lapsed = {item.session for item in inbox if isinstance(item, Lapsed)}
             for session in replica.machine.sessions:
-                if session not in replica._leadership._doomed and (session in lapsed or deposed):
+                if session not in replica._leadership._expiring and (session in lapsed or deposed):
                     yield ("expires", session, int(session not in lapsed)), inbox
 
     def spent(self, live: Host) -> tuple[int, ...]:

@@ -58,7 +58,7 @@ BUGS: Final = (
     Bug(
         "a new leader is not told of what is pending",
         "replicas/replica Replica.check_leader",
-        {"skips": "line_up"},
+        {"skips": "enqueue"},
         LockScope(acquires=1, leaders=2, breaks=1),
     ),
     Bug(

@@ -106,7 +106,7 @@ BUGS: Final = (
     ),
     Bug(
         "a new leader proposes past a change of members that it found",
-        "replicas/paxos Paxos.lead_after",
+        "replicas/paxos Paxos.become_leader",
         {"skips": "barrier slot"},
         _GROWS,
     ),
@@ -147,5 +147,5 @@ BUGS: Final = (
         },
         _GROWS,
     ),
-    Bug("a leader that is removed leads on", "replicas/paxos Paxos.enter_epoch", {"skips": "stand_back"}, _REPLACES),
+    Bug("a leader that is removed leads on", "replicas/paxos Paxos.enter_epoch", {"skips": "step_down"}, _REPLACES),
 )

@@ -183,7 +183,7 @@ class Replica(Process):
         core._now_ms = NOW
         core._beat_ms = core._deadline_ms = NOW + TIMING.heartbeat_ms
         election = core._election
-        election.leader, election._heard_ms, election._patience_ms = None, 0, TIMING.election_ms
+        election.leader, election._heard_ms, election._timeout_ms = None, 0, TIMING.election_ms
         election.deadline_ms = NOW + TIMING.election_ms
         core._polled = core.calm_until_ms = 0
         core._catch_up._asked_ms = NOW - 2 * TIMING.heartbeat_ms  # another question may be asked at once

@@ -96,9 +96,9 @@ class Server(GroupProgram):
         core, host = self.core, self._world.hosts[self.replica]
         log = core.paxos
         assert not log.verdict, log.verdict
-        if log.wants_cut:
-            log.wants_cut = False
-            core.cut()
+        if log.wants_snapshot:
+            log.wants_snapshot = False
+            core.request_snapshot()
         if log.snapshot_task is not None:
             self._world.kernel.at(self._world.delay_us() * 5, self._do, core, log.snapshot_task)
             log.snapshot_task = None

@@ -29,7 +29,7 @@ from replicas.replica.output import (
     SnapshotWork,
 )
 from replicas.replica.peer_messages import SnapshotPart
-from replicas.replica.snapshot_policy import SnapshotCut
+from replicas.replica.snapshot_policy import SnapshotTaker
 from replicas.storage import (
     SnapshotDamaged,
     SnapshotHeader,
@@ -348,9 +348,9 @@ class GroupProgram:
         output.send_now += self._to_send
         self._to_send = []
         if isinstance(core, Replica):
-            self._cut_often(core._cutting)
+            self._cut_often(core._snapshots)
 
-    def _cut_often(self, cutting: SnapshotCut) -> None:
+    def _cut_often(self, cutting: SnapshotTaker) -> None:
         """Fifty thousand entries would be more than a simulated life: snapshots come sooner here."""
         if not cutting.busy and cutting._entries >= self._snapshot_every:
             cutting.applied(10**9)

@@ -53,4 +53,4 @@ def test_no_sound_replica_is_found_wrong(seed: int, heard: list[int]) -> None:
     world.run()  # a verdict ends it
     assert len(set(heard)) > 5
     cores = [host.core for host in world.hosts.values() if isinstance(host.core, Replica)]
-    assert not any(core._auditor._doubted or core._auditor._told for core in cores)
+    assert not any(core._auditor._reported_parts or core._auditor._reported for core in cores)

@@ -94,7 +94,7 @@ class Standing(ProgramsWorld):
                 assert process.session.id in self.watch.reference.sessions, f"{process.name} relies on what has ended"
         for host in self.hosts.values():
             if isinstance(host.core, Replica) and host.core._leadership is not None:
-                for session in host.core._leadership.sparing.spared:
+                for session in host.core._leadership.grace.spared:
                     self.watch.streams.heard.pop(session, None)  # it need not end for its silence
 
 

@@ -27,7 +27,7 @@ class Hosting:
         self._proposed: deque[bytes] = deque()
         self._hosts: dict[int, Any] = {}
         self._executor = Executor(self._proposed.append, self._send_to_host, lambda *_: None)
-        self._executor.reign(machine)
+        self._executor.start_leading(machine)
 
     @property
     def pause_s(self) -> float | None:

@@ -126,10 +126,10 @@ class DatabaseDaemon(Daemon):
         elif consensus.verdict:
             self._give_up(CannotGoOn(ExitCode.FAILED, f"{consensus.verdict}: start this replica again"))
         self._ask()
-        if consensus.wants_cut:
-            consensus.wants_cut = False
+        if consensus.wants_snapshot:
+            consensus.wants_snapshot = False
             self._wake()
-            self.core.cut()
+            self.core.request_snapshot()
         if consensus.snapshot_task is not None:
             task, consensus.snapshot_task = consensus.snapshot_task, None
             gives_back = not consensus.ready

@@ -63,7 +63,7 @@ class Backups:
             case "backup.begin", ():
                 self.gone(connection)
                 self._wanted[connection] = core.machine.applied
-                core.cut()
+                core.request_snapshot()
                 self._send(connection, Answer(query.number, core.machine.applied))
             case "backup.next", () if connection in self._wanted:
                 self._next(connection, query.number, core.paxos.configuration.cluster)

@@ -27,7 +27,7 @@ class Tables:
         self._core = core
         self._bound: dict[int, int] = {}
         """Session -> connection, as it was one turn ago."""
-        self._doomed: dict[int, int] = {}
+        self._expiring: dict[int, int] = {}
         """Session -> its epoch when an Expire was proposed for it."""
         self._met: set[int] = set()
         """Whom it was told of while it learns."""
@@ -58,7 +58,7 @@ class Tables:
         self._knows_who_is_who()
         self._bound = dict(hosting._connection_of_session)
         if core._leadership is None or not core.paxos.leads:  # (it has just handed over, and notices in its next turn)
-            self._doomed.clear()
+            self._expiring.clear()
         else:
             self._leadership_is_sound(core._leadership)
 
@@ -94,13 +94,13 @@ class Tables:
         assert leases._heaped.keys() == leases._deadlines.keys()
         for session, known in machine.sessions.items():
             deadline = leases._deadlines.get(session)
-            assert deadline is not None or session in leadership._doomed, f"session {session} lives for ever"
+            assert deadline is not None or session in leadership._expiring, f"session {session} lives for ever"
             if deadline is not None:
                 left_ms = deadline + leases._slept_ms - core._now_ms
                 assert left_ms <= known.ttl_ms, f"session {session} has {left_ms} ms of a lease of {known.ttl_ms}"
                 assert leases._heaped[session] <= deadline, f"session {session} is looked at too late"
-        for session in [session for session in self._doomed if session not in leadership._doomed]:
-            del self._doomed[session]
-        for session in leadership._doomed:
+        for session in [session for session in self._expiring if session not in leadership._expiring]:
+            del self._expiring[session]
+        for session in leadership._expiring:
             epoch = machine.sessions[session].epoch
-            assert self._doomed.setdefault(session, epoch) == epoch, f"session {session} came back, and is doomed"
+            assert self._expiring.setdefault(session, epoch) == epoch, f"session {session} came back, and is doomed"

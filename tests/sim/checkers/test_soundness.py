@@ -45,7 +45,7 @@ def _is_barred(core: Replica) -> None:
 
 
 def _does_not_lead(core: Replica) -> None:
-    core.paxos._stand_back()
+    core.paxos._step_down()
 
 
 LIES: dict[str, Callable[[Replica, int], object]] = {
@@ -123,7 +123,7 @@ def test_a_learner_that_has_forgotten_whom_it_was_told_of_is_found() -> None:
     tables = Tables(core)
     tables.are_sound([], {}, core.known_peers.links(core.machine))
     core.known_peers.met(3, "r3", core.machine)
-    core.known_peers.seen = core.machine.roster.changes
+    core.known_peers._seen = core.machine.roster.changes
     with pytest.raises(AssertionError, match=r"it never asks \{3\}"):
         tables.are_sound([], {})
     core.paxos.guides += (3,)

@@ -103,9 +103,11 @@ PLANTED: Final = (
         ("WriteAheadLog.drop", "false", "last_slot"),
     ),
     _planted("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
-    _planted("opening does not make the batch durable that it found", "crashes", ("mend", "skips", "write_durable")),
-    _planted("mending drops the newest whole batch", "crashes", ("mend", "replaces", "blank: _blank(file, position)")),
-    _planted("mending leaves the torn tail", "crashes", ("mend", "skips", "blank")),
+    _planted("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
+    _planted(
+        "mending drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")
+    ),
+    _planted("mending leaves the torn tail", "crashes", ("repair", "skips", "blank")),
     _planted("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
     _planted("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
     _planted("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
