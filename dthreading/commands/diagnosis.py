@@ -11,13 +11,11 @@ import errno
 import os
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 from dthreading.wire.group_ids import descends
 from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 __all__ = ["ids_of", "is_stray", "worries", "zone_warning"]
 

@@ -6,14 +6,12 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading.commands.failures import Refused
 from dthreading.commands.printing import escaped, print_error, say
 from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
-
-if TYPE_CHECKING:
-    from dthreading.config import Settings
+from dthreading.config import Settings
 
 __all__ = ["add_parser"]
 

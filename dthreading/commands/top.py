@@ -12,18 +12,15 @@ import shutil
 import signal
 import sys
 import time
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 from dthreading.commands.failures import Failed
 from dthreading.commands.lookup import add_projects, described, place_of
 from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
+from dthreading.config import Settings
 from dthreading.wire.deadlocks import in_words
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from dthreading.config import Settings
 
 __all__ = ["add_parser"]
 

@@ -7,25 +7,22 @@ after its program, which gives it its colour.
 
 from __future__ import annotations
 
+import argparse
 import heapq
 import json
 import signal
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
 from dthreading.commands.failures import Refused
 from dthreading.commands.lookup import described
 from dthreading.commands.printing import escaped, print_error, print_json, say
 from dthreading.commands.questions import NoAnswer
+from dthreading.config import Settings
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError
-
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Callable
-
-    from dthreading.config import Settings
 
 __all__ = ["RECORDED_S", "record"]
 

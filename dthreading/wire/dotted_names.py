@@ -6,14 +6,12 @@ that is one. Searched for among the loaded modules, without running code of thei
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading.wire.module_names import MAINS, find_module, module_name
 from dthreading.wire.project_root import is_installed
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 __all__ = ["attributes", "dotted_name", "is_own"]
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from types import ModuleType
+from types import ModuleType
+from typing import Any, Final
 
 __all__ = ["MAINS", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
 

@@ -8,19 +8,17 @@ first encrypted connection. `auth` decides what a certificate proves.
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth import Binding
 from dthreading.wire.identity import Certificates, Identity
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 __all__ = ["Channel", "certified_context", "client_context", "dial", "server_context"]
 
-ContextChooser: TypeAlias = "Callable[[str | None], ssl.SSLContext | None]"
+ContextChooser: TypeAlias = Callable[[str | None], ssl.SSLContext | None]
 
 RECORD_BYTES: Final = 16384
 """The size of one read: the largest TLS record."""

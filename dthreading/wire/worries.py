@@ -8,14 +8,12 @@ ends, and its metrics count them by kind, for one alert each. Older replicas rep
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from enum import StrEnum, auto
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.deadlocks import in_words
 from dthreading.wire.group_ids import descends
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 __all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
 

@@ -6,14 +6,11 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from dthreading.wire.text import is_numeric
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from replicas.naming.view import Node
+from replicas.naming.view import Node
 
 __all__ = ["HostResolver"]
 

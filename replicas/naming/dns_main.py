@@ -14,7 +14,7 @@ import os
 import signal
 import socket
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Sequence
 
 import dns.name
 
@@ -24,9 +24,6 @@ from replicas.naming.responder import Responder
 from replicas.naming.route53_sync import Route53Sync
 from replicas.naming.view import View
 from replicas.naming.zone import TTL_S, zone_of
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
 
 __all__ = ["main"]
 

@@ -6,12 +6,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from replicas.naming.responder import TCP_BYTES_MAX
-
-if TYPE_CHECKING:
-    from replicas.naming.responder import Responder
+from replicas.naming.responder import TCP_BYTES_MAX, Responder
 
 __all__ = ["NameServer"]
 

@@ -8,20 +8,18 @@ takes milliseconds), responses are never answered (two servers might talk for ev
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import dns.flags
 import dns.message
 import dns.opcode
 import dns.rcode
 import dns.rdataclass
+from dns.message import Message
+from dns.name import Name
 from dns.rdatatype import RdataType
 
-if TYPE_CHECKING:
-    from dns.message import Message
-    from dns.name import Name
-
-    from replicas.naming.zone import Zone
+from replicas.naming.zone import Zone
 
 __all__ = ["TCP_BYTES_MAX", "UDP_BYTES_MAX", "Responder"]
 

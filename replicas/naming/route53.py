@@ -10,17 +10,14 @@ Existing records are compared as text and passed back unparsed: other people's r
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from collections.abc import Iterator
+from typing import Any, Final, TypeAlias
 
 import dns.name
 
 from dthreading.wire.group_ids import descends
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from replicas.naming.view import View
-    from replicas.naming.zone import Zone
+from replicas.naming.view import View
+from replicas.naming.zone import Zone
 
 __all__ = ["ZoneConflict", "connect", "sync"]
 

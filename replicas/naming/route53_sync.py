@@ -6,13 +6,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replicas.naming import route53
-
-if TYPE_CHECKING:
-    from replicas.naming.view import View
-    from replicas.naming.zone import Zone
+from replicas.naming.view import View
+from replicas.naming.zone import Zone
 
 __all__ = ["Route53Sync"]
 

@@ -13,7 +13,8 @@ zone of that name says where it is. Any other (an address, or `one`, which only 
 from __future__ import annotations
 
 import ipaddress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Container, Iterable, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 import dns.exception
 import dns.name
@@ -22,17 +23,12 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rdtypes.ANY.TXT
 import dns.rrset
+from dns.name import Name
 from dns.rdatatype import RdataType
+from dns.rrset import RRset
 
 from dthreading.wire.text import is_numeric
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Sequence
-
-    from dns.name import Name
-    from dns.rrset import RRset
-
-    from replicas.naming.view import View
+from replicas.naming.view import View
 
 __all__ = ["TTL_S", "Zone", "zone_of"]
 
@@ -44,7 +40,7 @@ SERVICES: Final = ("_dthreading", "_concoord")
 TEXT_BYTES_MAX: Final = 255
 """Of one string in a TXT record."""
 
-_Records: TypeAlias = "dict[RdataType, RRset]"
+_Records: TypeAlias = dict[RdataType, RRset]
 
 
 class Zone(NamedTuple):

@@ -11,7 +11,6 @@ import functools
 import hashlib
 import importlib.util
 import io
-import platform
 import re
 import sys
 import tempfile
@@ -23,6 +22,7 @@ from typing import Final, NamedTuple
 
 from replicas import __version__
 from replicas.daemon.settings.address import BadOptions
+from replicas.installing.remote.survey import platform_tags
 from replicas.installing.steps import run_locally
 
 __all__ = ["Bundle", "archive", "libraries_for", "version"]
@@ -103,10 +103,8 @@ def _files_below(top: Path, base: Path) -> Iterator[tuple[str, Path]]:
 
 
 def _matches_this_machine(bundle: Bundle) -> bool:
-    library, glibc = platform.libc_ver()
-    abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
-    here = (abi, f"{sys.platform} {platform.machine()}", library)
-    return here == (bundle.abi, bundle.machine, "glibc") and _minor(bundle.glibc) >= _minor(glibc)
+    abi, machine, glibc = platform_tags()
+    return (abi, machine) == (bundle.abi, bundle.machine) and 0 < _minor(glibc) <= _minor(bundle.glibc)
 
 
 def _minor(glibc: str) -> int:

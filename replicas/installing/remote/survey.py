@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Facts", "facts", "problems"]
+__all__ = ["Facts", "facts", "platform_tags", "problems"]
 
 FREE_BYTES_MIN: Final = 300_000_000
 """For two versions of the package, and a log until its first snapshot."""
@@ -78,14 +78,14 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
             properties["SubState"] in {"start", "running"} or (properties["SubState"] == "dead" and "Job" in properties)
         )
     )
-    library, library_version = platform.libc_ver()
+    abi, machine, glibc = platform_tags()
     return Facts(
         folder=str(home),
         python=sys.executable,
         python_version=sysconfig.get_python_version(),
-        abi=f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}",
-        machine=f"{sys.platform} {platform.machine()}",
-        glibc=library_version if library == "glibc" else "",
+        abi=abi,
+        machine=machine,
+        glibc=glibc,
         files={name: hashlib.sha256(text).hexdigest() for name, text in files.items()},
         libraries=[path.name for path in home.glob(BUNDLES)],
         version=files.get("version", b"").decode().strip(),
@@ -96,6 +96,13 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
         is_started=is_loaded or is_running,
         is_running=is_running,
     )._asdict()
+
+
+def platform_tags() -> tuple[str, str, str]:
+    """The `abi`, `machine` and `glibc` of this Python."""
+    abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
+    library, version = platform.libc_ver()
+    return abi, f"{sys.platform} {platform.machine()}", version if library == "glibc" else ""
 
 
 def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, Any]:
