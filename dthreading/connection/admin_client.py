@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A person's question to one replica: a connection of its own, blocking, with a deadline, and no session."""
+"""Operators' queries to one replica, each over a blocking connection with a timeout and without a session."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
 __all__ = ["FINAL", "ask_any", "ask_server", "converse", "meet"]
 
 TIMEOUT_S: Final = 5.0
-"""For each step of the conversation: what is asked of a person's patience when a replica hangs."""
+"""The timeout of each socket operation: how long an operator waits for a replica that hangs."""
 
 FINAL: Final = (NotAuthenticated, NotAllowed, ProtocolError)
-"""Refusals that say more than that somebody else could not be reached."""
+"""Rejections, which are more informative than another server's being unreachable."""
 
 M = TypeVar("M")
 T = TypeVar("T")
@@ -52,8 +52,8 @@ def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> An
     """Asks the replicas in turn until one answers.
 
     Raises:
-        GroupUnreachable: none could be reached; says why of the last.
-        DThreadingError: why one of them refused.
+        GroupUnreachable: none could be reached; gives the last reason.
+        DThreadingError: a replica rejected us.
 
     """
     trouble: Exception | None = None
@@ -74,11 +74,11 @@ def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> An
 def ask_server(
     settings: Settings, server: str, question: str, arguments: tuple[Any, ...], timeout_s: float = TIMEOUT_S
 ) -> Any:
-    """One question to that replica, as the settings name it.
+    """Sends one query to one replica.
 
     Raises:
         OSError: it cannot be reached, or does not answer in time.
-        DThreadingError: it refuses, or is not to be spoken to.
+        DThreadingError: it rejects us, or cannot be trusted.
 
     """
     return converse(settings, server, lambda ask: ask(question, *arguments), timeout_s)
@@ -87,11 +87,11 @@ def ask_server(
 def converse(
     settings: Settings, server: str, speak: Callable[[Callable[..., Any]], T], timeout_s: float = TIMEOUT_S
 ) -> T:
-    """Many questions on one connection. `speak` is given a function that asks one.
+    """Calls `speak` with a function that sends one query and returns its answer, all on one connection.
 
     Raises:
         OSError: it cannot be reached, or does not answer in time.
-        DThreadingError: it refuses, or is not to be spoken to.
+        DThreadingError: it rejects us, or cannot be trusted.
 
     """
 
@@ -108,11 +108,11 @@ def converse(
 
 
 def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
-    """What a replica says to a client that comes to it, which tells its group.
+    """Performs only a client's handshake, and returns the `Welcome`, which names the replica's group.
 
     Raises:
         OSError: it cannot be reached, or does not answer in time.
-        DThreadingError: it refuses, or is not to be spoken to.
+        DThreadingError: it rejects us, or cannot be trusted.
 
     """
 
@@ -176,7 +176,7 @@ def _talk(
 
 
 class _NotLeader(ConnectionError):
-    """Only the leader can answer, and this replica cannot pass the question on: a database keeps their log."""
+    """Only the leader can answer, and a replica whose log is in a database cannot forward the query."""
 
     def __init__(self, server: str, leader: str) -> None:
         super().__init__(f"{server} does not lead")

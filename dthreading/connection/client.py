@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a call is made, waited for, and given up at a timeout or Ctrl-C. What that takes from the system (the service
-thread, the socket) lives in `service`, `dialer` and `link`.
+"""`Client`: makes a call, waits for its answer, and gives it up at a timeout or Ctrl-C. The thread and the socket are
+in `service`, `dialer` and `link`.
 
-A calling thread encodes its call, writes it to the socket itself, and sleeps until its answer is there. No step on this
-way takes a lock that another call of the same thread might hold (signal handlers, `__del__`), and none makes a `Thread`
-object. Whatever exception ends a wait undoes the call, Ctrl-C above all.
+A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. No step on this
+path takes a lock that another call of the same thread might hold (signal handlers, `__del__`), or creates a `Thread`
+object. Any exception that ends a wait undoes the call, KeyboardInterrupt above all.
 
-A caller may also `begin` many calls before it waits for the first, and a coroutine, whose thread must not wait at all,
-will `launch` them (`event_loops`). What one thread begins comes to the group in that order once its objects are
-attached; what is launched does in any case, within one session.
+A thread may also `begin` many calls before it waits for the first. A coroutine, which must not block its thread, uses
+`launch` (see `event_loops`). Calls that one thread begins reach the group in order once their objects are attached.
+Launched calls always do, within one session.
 """
 
 from __future__ import annotations
@@ -56,28 +56,29 @@ __all__ = ["TIMEOUT_MAX", "Client"]
 
 TIMEOUT_MAX: Final = _thread.TIMEOUT_MAX
 EXIT_S: Final = 1.0
-"""The most that the end of the process waits for its last words to leave."""
+"""How long an exiting process waits for its last messages to be sent."""
 
 START_AGAIN_S: Final = 0.2
-"""Between two tries of a waiting call to start the service thread, where something keeps it from that."""
+"""How often a waiting call tries again to start the service thread, if that has failed."""
 
 GIVE_WAY_S: Final = 0.00001
-"""The shortest sleep. Whoever gives the interpreter away without one has it back before another thread is awake."""
+"""The shortest sleep. A thread that releases the GIL without sleeping has it back before another is awake."""
 
 CLOSED: Final = "this client was closed"
 
 TOGETHER_MAX: Final = 256
-"""So many calls of `call_each` are under way at one time. Each takes a call slot, which the replicas remember."""
+"""The most calls of `call_each` in flight. Each takes a call slot, which the replicas remember."""
 
 BYTES_MAX: Final = 1024 * 1024
-"""And no more begin while they have so many bytes: a keepalive would wait behind them."""
+"""The most bytes of those calls in flight: a keepalive would wait behind them."""
 
 BURST_S: Final = 0.0005
-"""Calls that are launched so close behind each other are a burst, as when many tasks are woken at once."""
+"""Calls launched within this time of each other are a burst, as when many tasks are woken at once."""
 
 BURST_MAX: Final = 3
-"""So many of a burst are written by their caller. The service thread writes the others, many in one piece; it does so
-also when the loop is blocked in the next line."""
+"""So many calls of a burst are written by their caller. The service thread writes the rest in batches, even if the
+event loop blocks right afterwards.
+"""
 
 _finalizing = sys.is_finalizing
 _get_ident = _thread.get_ident
@@ -90,11 +91,11 @@ class Client:
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         self.settings = settings
         self.closed = False
-        """Whether `close` was called: this client is of no more use."""
+        """Whether `close` was called."""
         self._clock = _clock_for(settings)
         self._service = Service(settings, _label(), self._clock, threaded=threaded)
         self._inner: Client | None = None
-        """For calls made inside the service thread while it is at work: see `_stand_in`."""
+        """For calls made inside a turn of the service thread: see `_stand_in`."""
         self._burst = 0
         self._burst_until = 0.0
 
@@ -111,24 +112,23 @@ class Client:
         within: int = 0,
         begun: Callable[[], object] | None = None,
     ) -> Answer:
-        """One operation, once. Returns its answer, or raises what it raised.
+        """Performs one operation, once. Returns its answer, or raises its error.
 
         Args:
             target: attached on first use in each session.
             operation: its name on the wire.
-            arguments: plain values. Where the handle of another object belongs, the `Target` itself stands, and it is
-                named in `others` as well.
+            arguments: plain values. A `Target` among them is sent as its handle, and must be listed in `others` too.
             policy: one of the constants of `dthreading.session`.
             timeout: how long it may wait in the replicated state; None is for ever.
             others: targets among the arguments.
-            kept: called with the answer when the wait was interrupted and its verdict was waited for all the same
-                (`policy.interrupt_keeps`); the interrupt is raised after that.
-            within: the session that gave what this builds on, where there is one: it is asked in no other.
-            begun: called when it is on its way, so that what is asked from then on comes behind it.
+            kept: called with the final answer if the wait was interrupted and `policy.interrupt_keeps` is set. The
+                interrupt is raised after that.
+            within: the session that granted what this call depends on, if any. The call is made in no other.
+            begun: called once the call is queued, so that later calls come behind it.
 
         Returns:
-            The replica's answer. Where time runs out: the verdict of the object (False, or the error it answers a
-            withdrawn call with); Answer(False, 0) when there is none and `policy.patience` allows to go without.
+            The replica's answer. After a timeout, the object's final answer to the withdrawn call (False, or an error);
+            or Answer(False, 0) if none came and `policy.patience` allows that.
 
         """
         service = self._service
@@ -174,7 +174,7 @@ class Client:
                     self._service.abandon(call)
                 raise
             if failures[0] is not _AGAIN:
-                raise failures.pop()  # in a variable, it and its callers' frames would keep each other alive
+                raise failures.pop()  # a variable would form a reference cycle with the traceback
 
     def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
         """As `call`, for what has nothing to answer: does not wait. False: nothing was said, and it is to be asked."""
@@ -182,15 +182,15 @@ class Client:
         return not self.closed and one_way_calls.say(self._service, call)
 
     def holds_are_valid(self, session: int) -> bool:
-        """False once that session is lost, and then for ever."""
+        """Whether that session is still valid. False is final."""
         present = self._service.session
         if present is not None and present.id == session:
             return self._service.holds(present)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Nobody uses this target any more; unless `pin` still gives something when the garbage collector has done.
-        Safe from `__del__` and finalizers: enqueues, nothing else.
+        """Detaches a target that is no longer used, unless the weak reference `pin` survives the garbage collection.
+        Safe in `__del__` and finalizers: it only enqueues.
         """
         self._service.detach(target, pin)
         if self._inner is not None:
@@ -198,7 +198,7 @@ class Client:
 
     @property
     def state(self) -> State:
-        """What is known of the session."""
+        """The state of the session."""
         session = self._service.session
         if session is None:
             return State.NEW
@@ -233,7 +233,7 @@ class Client:
         return service.dialer.cluster
 
     def close(self) -> None:
-        """Ends the session, gives back all that it held, and stops. What still waits raises GroupUnreachable."""
+        """Ends the session, which releases all that it held, and stops. Waiting calls raise GroupUnreachable."""
         self.closed = True
         try:
             self._service.confirm()
@@ -245,7 +245,7 @@ class Client:
     # --- for locks that stay in this process (`keep_protocol`)
 
     def keeps_in(self) -> ClientSession | None:
-        """The session in which a lock may be kept; None: the user wants none kept, or no thread would give it back."""
+        """The session in which a lock may be kept. None: keeping is disabled, or no thread could give a lock back."""
         service = self._service
         return service.session if self.settings.keep_locks and service.threaded and not self.closed else None
 
@@ -254,18 +254,17 @@ class Client:
         self._service.add_duty(duty)
 
     def sleep_on(self, wake: _thread.LockType, seconds: float) -> None:
-        """Until another thread releases it, or for so long."""
+        """Waits until another thread releases `wake`, for `seconds` at most."""
         wake.acquire(True, seconds)
 
     def give_way(self) -> None:
         """Lets other threads run."""
         sleep(GIVE_WAY_S)
 
-    # --- calls inside the service thread: the collector has run a finalizer there, or a handler of the logger uses a
-    # queue of ours. Nobody would read the answer.
+    # --- calls made in the service thread, by a finalizer or by a log handler. No other thread would read the answer.
 
     def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
-        """What has nothing to answer is sent and not waited for."""
+        """Sends a call that returns no value, without waiting."""
         call = PendingCall(target, operation, arguments, policy)
         call.unwaited = True
         session = self._service.session
@@ -275,7 +274,9 @@ class Client:
         return Answer(None, self.session)
 
     def _stand_in(self) -> Client:
-        """All else goes through a session and connection of its own, which this very thread serves while it waits."""
+        """The client for all other such calls: an inner one with its own session and connection, which this thread
+        serves while it waits.
+        """
         client = self
         while client._service.turning or client._service.starting:
             if client._inner is None:
@@ -285,14 +286,14 @@ class Client:
         return client
 
     def look_after(self) -> None:
-        """Keeps a session alive that no thread serves."""
+        """Takes one turn for an inner client, to keep its session alive."""
         if not self._service.turning:
             self._service.turn(0.0)
         if self._inner is not None:
             self._inner.look_after()
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
-        """Until there is news of `call`, or for `most_s` seconds (-1: for ever)."""
+        """Waits for news of `call`, for `most_s` seconds at most (-1: no limit)."""
         service = self._service
         link = service.dialer.link
         if service.ident == _get_ident() or not service.threaded:
@@ -305,7 +306,7 @@ class Client:
                 most_s = min(most_s, START_AGAIN_S) if most_s >= 0 else START_AGAIN_S
             long_waits.sleep(call, most_s, self.settings)
 
-    # --- the parts of a call ---
+    # --- the steps of a call ---
 
     def _begin(self, call: PendingCall) -> None:
         service = self._service
@@ -325,7 +326,7 @@ class Client:
             service.wake()
 
     def _failure(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
-        """What became of `call` where nothing was granted: what to raise, or _AGAIN; None: it has waited in vain."""
+        """The outcome of a call that did not succeed: an exception to raise, _AGAIN to retry, or None for a timeout."""
         if call.lost:
             return self._lost(call, deadline)
         if call.error is not None:
@@ -340,7 +341,7 @@ class Client:
         return None
 
     def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """Until `call` is settled; False when its time is up before."""
+        """Waits until `call` is settled. False: the deadline has passed."""
         if deadline is None:
             while not call.settled:
                 self._sleep(call, -1)
@@ -353,7 +354,7 @@ class Client:
         return True
 
     def _verdict(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """The call's time is up. False: nobody says anything, and this policy of call goes without a verdict."""
+        """Gets the final answer of a call that has timed out. False: none came, and its policy allows that."""
         assert deadline is not None
         session = call.session
         match when_late(call, over=session is not None and not self._service.holds(session)):
@@ -377,7 +378,7 @@ class Client:
         return True
 
     def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
-        """The session ended before the call did."""
+        """As `_failure`, for a call whose session has ended."""
         assert call.session is not None or not call.sent
         fate = when_lost(call, late=deadline is not None and deadline.left(call, self._clock()) <= 0)
         if fate is Fate.LOST:
@@ -391,12 +392,12 @@ class Client:
         return from_wire(call.policy.expired, "") if call.policy.expired else None
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
-        """Interrupted, and not to be left before the verdict: the lock is held again then. Further interrupts wait."""
+        """Withdraws an interrupted call and waits until its lock is held again. Further interrupts are dropped."""
         while not call.settled:
             try:
                 self._service.withdraw(call)
                 self._wait(call, None)
-            except BaseException:  # noqa: BLE001, S112 - whatever it is, the first one is raised in the end
+            except BaseException:  # noqa: BLE001, S112 - the caller raises the first one
                 continue
         if call.lost or call.error is not None or call.status == _ERROR or call.finished or not call.sent:
             return
@@ -429,7 +430,7 @@ class Client:
         policy: CallPolicy,
         others: tuple[Target, ...] = (),
     ) -> PendingCall:
-        """As `Client.call` begins. It is to be ended, or left."""
+        """Begins a call as `call` does, without waiting. It must be passed to `end` or `leave`."""
         if self.closed:
             raise GroupUnreachable(CLOSED)
         wake = _thread.allocate_lock()
@@ -438,13 +439,13 @@ class Client:
         call.turn = next(turns)
         try:
             self._begin(call)
-            return call  # here, or an interrupt that comes now would leave it to nobody
+            return call  # inside the try, or an interrupt here would leak the call
         except BaseException:
             self.leave(call)
             raise
 
     def is_parked(self, call: PendingCall) -> bool:
-        """Waits for the group's first word of it: that it waits there, or else that it is over."""
+        """Waits for the first reply to `call`. True: it is parked; False: it is settled."""
         while call.parked_at is None and not call.settled:
             self._sleep(call, -1)
         return not call.settled
@@ -452,12 +453,12 @@ class Client:
     def end(
         self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
     ) -> Answer:
-        """Waits for it, as `Client.call` does.
+        """Waits for the answer to a call, as `call` does.
 
         Args:
-            call: what this thread or another has begun.
+            call: from `begin`, in this thread or another.
             timeout: how long it may wait, from now on.
-            kept: called with the answer in any case, before an interrupt is raised, if its policy waits for it then.
+            kept: called with the answer: on success, and before an interrupt is raised if `policy.interrupt_keeps`.
 
         """
         deadline = None
@@ -482,19 +483,19 @@ class Client:
             else:
                 self._service.abandon(call)
             raise
-        if failure is None or type(failure) is DThreadingError:  # it would be asked again in a new session
+        if failure is None or type(failure) is DThreadingError:  # `call` would retry it in a new session
             failure = GroupUnreachable(f"{call.operation} of {call.target}: its session has ended")
         raise failure
 
     def leave(self, call: PendingCall) -> None:
-        """What it took or takes is given back."""
+        """Abandons a call: whatever it was or will be granted is given back."""
         if not call.finished:
             self._service.interrupted(call)
             self._service.abandon(call)
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], policy: CallPolicy) -> None:
-        """One call for each of these arguments, in order, begun before the former ones have ended. When one fails,
-        those behind it may have happened all the same.
+        """Makes one call for each tuple of arguments, in order and pipelined. If one fails, later ones may still have
+        taken effect.
         """
         if self._service.ident == _thread.get_ident():
             for arguments in each:
@@ -507,7 +508,7 @@ class Client:
             while True:
                 known = len(calls)
                 if known < TOGETHER_MAX and size < BYTES_MAX:
-                    calls.extend(islice(begun, 1))  # on record in the step that begins it
+                    calls.extend(islice(begun, 1))  # begins and records it in one step, for Ctrl-C
                 if len(calls) > known:
                     size += len(calls[-1].frame)
                 elif calls:
@@ -523,12 +524,12 @@ class Client:
     # --- for event loops
 
     def launch(self, question: Question, wake: Any, former: PendingCall | None = None) -> PendingCall:
-        """Begins a call without waiting for anything. It is to be collected, or left.
+        """Begins a call without ever blocking. It must be passed to `collect` or `leave`.
 
         Args:
-            question: what is asked.
-            wake: what stands for a thread's lock: released by the service thread when the call is settled.
-            former: the attempt whose session has ended.
+            question: the request.
+            wake: stands in for a thread's lock. The service thread releases it when the call is settled.
+            former: the previous attempt, whose session has ended.
 
         """
         call = self._begin_in_turn(question, wake, former)
@@ -544,7 +545,7 @@ class Client:
         return call
 
     def collect(self, call: PendingCall) -> Answer | None:
-        """The answer to a call that is settled, or raises what it raised. None: it is to be asked again."""
+        """Returns the answer to a settled call, or raises its error. None: it has to be launched again."""
         session = call.session
         if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
             answer = _answer((call.value, session.id))
@@ -554,22 +555,22 @@ class Client:
         failures = [self._failure(call, None) or self._unreachable(f"{call.operation} of {call.target}")]
         if call.lost and type(failures[0]) is DThreadingError:
             return None
-        raise failures.pop()  # in a variable, it and its callers' frames would keep each other alive
+        raise failures.pop()  # a variable would form a reference cycle with the traceback
 
     def withdraw(self, call: PendingCall) -> None:
-        """It is to wait no more, and is settled by the verdict."""
+        """Ends the call's wait. It is settled by the final answer."""
         self._service.withdraw(call)
 
     def may_wait(self) -> bool:
-        """Whether anybody would read an answer that the calling thread waits for."""
+        """Whether the calling thread may block: another thread would read its answer."""
         return not self._service.is_served_here() and not sys.is_finalizing()
 
     def call_in_turn(self, question: Question, seconds: float) -> Answer:
-        """As `call`, behind all that was launched, and for so many seconds at most.
+        """As `call`, but ordered behind all launched calls, and for `seconds` at most.
 
         Raises:
-            GroupUnreachable: there was no answer by then, and it has not happened or is undone.
-            OutcomeUnknown: there was none, and it may have happened.
+            GroupUnreachable: no answer came in time, and the call has no effect or is undone.
+            OutcomeUnknown: no answer came in time, and it may have taken effect.
 
         """
         if not self.may_wait():
@@ -610,7 +611,7 @@ class Client:
         self._burst = self._burst + 1 if now < self._burst_until else 1
         self._burst_until = now + BURST_S
         try:
-            # It must not overtake what the service thread has still to say: the undo of a get, a first `set`.
+            # It must not overtake the service thread's backlog, such as the undo of a get, or a first `set`.
             if service.is_behind() or session is None or not session.is_flowing or not session.begin(call):
                 service.submit(call)
             elif (link := service.dialer.link) is not None and (
@@ -628,12 +629,12 @@ class Client:
     # --- fork and exit ---
 
     def say_goodbye(self) -> None:
-        """From here on the end of the process is the end of the session: at once, not one lease later."""
+        """Makes the session end with the process, instead of one lease later."""
         self._service.confirm()
         self._service.say_goodbye(EXIT_S)
 
     def after_fork(self) -> None:
-        """In the child: the connection is the parent's, and so is all that was asked there."""
+        """In a forked child: the connection and all pending calls belong to the parent."""
         self.closed = True
         self._service.after_fork(OutcomeUnknown("asked before a fork, which leaves the answer to the parent"))
         if self._inner is not None:
@@ -642,17 +643,17 @@ class Client:
 
 _AGAIN: Final = DThreadingError("to be asked again in a new session")
 _WITHOUT: Final = Answer(False, 0)
-"""Its time is up, or it was withdrawn before it was sent."""
+"""The answer to a call that timed out without a final answer, or before it was sent."""
 
 _OK: Final = int(Status.OK)
 _ERROR: Final = int(Status.ERROR)
 _answer: Final = functools.partial(tuple.__new__, Answer)
-"""`Answer` of a pair of both: the class itself would do the same in Python."""
+"""Builds an `Answer` from a pair without the Python-level `__new__` of a NamedTuple."""
 
 
 def _clock_for(settings: Settings) -> Callable[[], float]:
-    """Between machines, one that goes on while this one is suspended: the leader's does. On one host, the one that
-    stops for both.
+    """The clock for leases. With a group on other machines it must run during suspend, as the leader's does. On one
+    host it is the clock that stops for both.
     """
     local = IS_LINUX and all(server.startswith("unix:") for server in settings.servers)
     return monotonic if local else never_asleep

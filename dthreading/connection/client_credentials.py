@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this process proves to replicas who it is with: its certificates, or the secret that the settings name."""
+"""The client's credentials: its certificates, or the secret that the settings name."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 __all__ = ["read_identity", "read_key", "read_spare", "wants_certificate"]
 
 PASSING: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
-"""What says nothing against the file: there were too many open ones, or no memory."""
+"""Transient errors, which say nothing about the file."""
 
 _announced: Final[dict[tuple[str, float], object]] = {}
-"""By grant and day."""
+"""Expiry warnings already logged, by grant and day."""
 
 
 def read_identity(settings: Settings) -> Identity:
-    """What proves who we are: certificates, or what `read_key` reads."""
+    """The configured certificates, or else the key from `read_key`."""
     if settings.certificates:
         return settings.certificates
     key = read_key(settings.secret)
@@ -39,25 +39,25 @@ def read_identity(settings: Settings) -> Identity:
 
 
 def _announce_end(text: str) -> None:
-    """Once a day at most, while it is near."""
-    from dthreading.wire.grants import Grant  # noqa: PLC0415 - whoever has read a grant has loaded it
+    """Warns that the grant expires soon, once a day at most."""
+    from dthreading.wire.grants import Grant  # noqa: PLC0415 - reading the grant has already imported it
 
     now_s = time.time()
     if notice := Grant.parse(text).notice(now_s):
-        mark = object()  # of threads that ask side by side, one says it
+        mark = object()  # only one of several concurrent threads logs it
         if _announced.setdefault((text, now_s // 86400), mark) is mark:
             logger.warning("%s", notice)
 
 
 def read_spare(settings: Settings) -> Key | None:
-    """What to prove on a Unix socket if that is another user's. Our own replicas ask for nothing, so it may be None."""
+    """The key for a Unix socket, in case it is another user's. Our own replicas ask for none, so it may be missing."""
     if settings.embedded:
         return None
     try:
         key = read_key(settings.secret)
     except (NotAuthenticated, GroupUnreachable):
         return None
-    return None if key.grant else key  # whoever has a grant encrypts, and nothing is encrypted there
+    return None if key.grant else key  # a grant needs TLS, which Unix sockets do not use
 
 
 def wants_certificate(identity: Identity) -> bool:
@@ -66,11 +66,11 @@ def wants_certificate(identity: Identity) -> bool:
 
 
 def read_key(path: str | os.PathLike[str] | None) -> Key:
-    """What to dial the group with, from the file that the settings name or from the default one.
+    """Reads the secret from `path`, or from the default file.
 
     Raises:
-        NotAuthenticated: it cannot be read, or is no secret.
-        GroupUnreachable: this process or machine is out of what it takes to read a file, which may pass.
+        NotAuthenticated: the file cannot be read, or holds no secret.
+        GroupUnreachable: descriptors or memory have run out, which may be temporary.
 
     """
     try:
@@ -80,7 +80,7 @@ def read_key(path: str | os.PathLike[str] | None) -> Key:
     try:
         return load_keys(path).first
     except NotAuthenticated:
-        raise  # an OSError, too: a PermissionError
+        raise  # it is a PermissionError, and so an OSError too
     except OSError as error:
         if error.errno in PASSING:
             raise GroupUnreachable(f"the group's secret file {path} cannot be read now ({error.strerror})") from None

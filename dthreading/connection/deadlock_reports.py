@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process's part in finding deadlocks: it says what its holders wait for when a replica asks, and does what the
-user wants when it hears of one. All of it is the service thread's, and nothing is noted for it when a call is made.
+"""The client's part in deadlock detection: it answers a replica's probe with what its holders wait for, and warns or
+raises when a deadlock is reported. It all runs in the service thread, and adds nothing to a call.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ if TYPE_CHECKING:
 __all__ = ["answer", "hear", "takers"]
 
 takers: Final[list[Callable[[str, str, int], dict[int, int]]]] = []
-"""Those who keep record of permits and tasks. Given a namespace, a name and a session: who has how many there."""
+"""Each maps (namespace, name, session) to the number of permits or tasks that each thread has taken there."""
 
 
 def answer(probe: Probe, session: ClientSession) -> Waits:
-    """Which of those threads and tasks cannot go on, and why."""
+    """Reports which of the probed threads and tasks are blocked, and on which calls."""
     asked = [*probe.threads, *(thread for _, thread, _ in _takers(probe, session))]
     innermost = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - as in `thread_ids`
     timed: dict[object, set[int]] = {}
     waits = [wait for thread in dict.fromkeys(asked) for wait in _waits(thread, session, innermost, timed)][:PROBED_MAX]
     waiting = {wait.thread for wait in waits}
-    # Once more: one may have given back what it had just before it came to wait.
+    # Read again: a thread may have released its permits just before it began to wait.
     still = [taker for taker in _takers(probe, session) if taker[1] in waiting] if waits else []
     return Waits(session.id, tuple(waits), tuple(still[:PROBED_MAX]))
 
@@ -57,7 +57,7 @@ def _waits(
         if not thread_ids.is_errand(frames := list(thread_ids.frames_of(caller, innermost))):
             calls.append((call, frames, task is None))
     if task is not None:
-        from dthreading.connection.task_waits import endless_calls  # noqa: PLC0415 - it loads asyncio, as this program has
+        from dthreading.connection.task_waits import endless_calls  # noqa: PLC0415 - imports asyncio
 
         calls += [(call, frames, True) for call, frames in endless_calls(task, timed)]
     for call, frames, is_own in calls:
@@ -70,15 +70,15 @@ def _waits(
 
 
 def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
-    """Not while a Condition, ours or `threading`'s, takes its lock back: the `with` around it will release that."""
+    """Not while a Condition, ours or `threading`'s, reacquires its lock: the enclosing `with` will release that."""
     return call.policy in {ACQUIRE, JOIN} and all(frame.f_code.co_name != "_acquire_restore" for frame in frames)
 
 
 def hear(word: Deadlocked, session: ClientSession) -> None:
-    """Warns once, whichever replicas say it, and ends the call that is to raise."""
+    """Warns of a deadlock once, however many replicas report it, and fails the calls that are to raise."""
     calls = [call for call_slot, number in word.calls if (call := session.waiting(call_slot, number)) is not None]
     if len(calls) < len(word.calls):
-        return  # it is over
+        return  # already resolved
     if not all(call.is_deadlocked for call in calls):
         logger.warning("deadlock: %s", word.text)
     for call, named in zip(calls, word.calls, strict=True):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From no connection to one on which the group has taken the session up, again and again. The only user of `Link`.
+"""Connects to a replica, gets the session accepted there, and reconnects whenever that connection fails.
 
-It decides nothing about calls: what comes from a replica about the session goes to the session. One connection at a
-time is dialed or in use; a former one whose write end a thread still holds waits in a corner until it can be closed.
+It decides nothing about calls: messages about the session are passed to the session. One connection at a time is being
+dialed or in use. A dropped one that another thread still reads or writes is closed later.
 """
 
 from __future__ import annotations
@@ -45,28 +45,29 @@ if TYPE_CHECKING:
 __all__ = ["Dialer"]
 
 ATTEMPT_S_MAX: Final = 2.0
-"""How long one replica may take from connect() to "your session is taken up" before the next is tried."""
+"""How long a replica may take from connect() until it accepts the session, before the next is tried."""
 
 ATTEMPT_S_MIN: Final = 0.25
-"""The same for the shortest leases; otherwise a sixth of the lease, so that several replicas are tried within it."""
+"""The lower bound of that. In between it is a sixth of the lease, so that several replicas are tried within one."""
 
 ATTEMPT_S_FAR: Final = 10.0
-"""The most that a replica on another machine gets if it takes the connection and is late: it is far away, or busy."""
+"""The upper bound for a replica on another machine that accepts the connection but is slow: far away, or busy."""
 
 GRAVE_S: Final = 60.0
-"""After this the descriptor of a connection whose writer never came back is closed all the same."""
+"""After this, a dropped connection is closed even if a stuck thread still uses it."""
 
 STUCK_S: Final = 1.0
-"""When a thread has been in the middle of one write for so long, it will not come back: we reconnect. (A hundred busy
-threads may keep one from the interpreter for half of that.)"""
+"""A thread that has been in one write for this long is stuck, and the client reconnects. (A hundred busy threads may
+keep it from the GIL for half of that.)
+"""
 
 
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
-    """A connection of the kind that is spoken there."""
+    """A plain or TLS connection, as the endpoint requires."""
     if not endpoint.encrypted:
         return Link(endpoint, identity)
     with loading():
-        from dthreading.connection.secure_link import SecureLink  # noqa: PLC0415 - brings `ssl`, which takes long
+        from dthreading.connection.secure_link import SecureLink  # noqa: PLC0415 - imports `ssl`, which is slow
 
     return SecureLink(endpoint, identity)
 
@@ -76,9 +77,9 @@ class Dialer:
 
     Args:
         finder: says where to dial, and when.
-        lease: that is asked for, in seconds.
-        connect: makes a connection of what the finder says.
-        fresh: what no session was called before.
+        lease: the requested lease, in seconds.
+        connect: creates a link from what the finder returns.
+        fresh: returns an unused nonce for a session.
 
     """
 
@@ -91,29 +92,29 @@ class Dialer:
         fresh: Callable[[], bytes] = fresh_nonce,
     ) -> None:
         self.recalled: set[int] = set()
-        """Kept locks that the group wants back, until the service thread has seen to them."""
+        """Tokens of kept locks that the group has recalled, until the service thread has handled them."""
         self.link: Link | None = None
-        """The connection on which the session is taken up."""
+        """The connection on which the session is accepted."""
         self.trouble: DThreadingError | None = None
         """Why there is none, as far as is known."""
         self.cluster = ""
-        """The id of the group, once a replica has told it."""
+        """The id of the group, once a replica has reported it."""
         self._finder = finder
         self._route = finder.route
         self._connect = connect or _connect
         self._fresh = fresh
         self._dialing: Link | None = None
         self._held_up: tuple[Link, int, float] | None = None
-        """A connection that another thread is writing to, how many writes there were, and since when."""
+        """A connection that another thread is writing to, its count of writes, and since when."""
         self._announced: ClientSession | None = None
-        """The session that the present connection is for, from the end of the handshake on."""
+        """The session that the current connection is for, from the end of the handshake on."""
         self._said: set[str] = set()
-        """What was logged since the last success."""
+        """Rejections logged since the last success."""
         self._sessions: set[int] = set()
         """The ids of all sessions so far."""
         self._give_up_at = 0.0
         self._look_at = float("inf")
-        """When to look whether the other machine is there."""
+        """When to check whether the peer's machine is alive."""
         self._attempt_s = self._attempt_s_near = max(ATTEMPT_S_MIN, min(lease / 6, ATTEMPT_S_MAX))
         self._graves: deque[tuple[float, Link]] = deque()
 
@@ -123,7 +124,7 @@ class Dialer:
         return self.link if self.link is not None else self._dialing
 
     def next_at(self, session: ClientSession | None) -> float:
-        """When `tend` is due."""
+        """When `tick` is due."""
         due = float("inf")
         if self._dialing is not None or (
             self.link is not None and session is not None and session.state is State.JEOPARDY
@@ -135,7 +136,7 @@ class Dialer:
         return due if self._held_up is None else min(due, self._held_up[2] + STUCK_S)
 
     def tend(self, session: ClientSession | None, now: float) -> None:
-        """Gives up what is of no more use, and dials where there is something to say."""
+        """Drops a connection that is no longer useful, and dials if a session needs one."""
         link = self.current
         if link is not None:
             self._look_after(link, session, now)
@@ -147,7 +148,7 @@ class Dialer:
             self._look_at = now + (dead_peers.LOOK_S if session is not None and session.lent() else dead_peers.PROBE_S)
 
     def serve(self, session: ClientSession | None, events: int, clock: Callable[[], float]) -> bool:
-        """The connection's socket has something for us, or room. True: answers came and nothing else."""
+        """Handles poll events of the connection. True: only replies came."""
         link = self.current
         if link is None:
             return False
@@ -161,7 +162,7 @@ class Dialer:
         return self._take_in(link, session, clock, receive=True) and events == POLLIN
 
     def catch_up(self, session: ClientSession | None, clock: Callable[[], float]) -> None:
-        """Takes in what calling threads have read that is not for them."""
+        """Handles the frames that callers have read and left in the inbox."""
         link = self.link
         if link is not None and link.broken is None and (link.inbox or link.spoiled):
             link.catching_up = True
@@ -171,7 +172,7 @@ class Dialer:
                 link.catching_up = False
 
     def _take_in(self, link: Link, session: ClientSession | None, clock: Callable[[], float], *, receive: bool) -> bool:
-        """True: answers came and nothing else, on the connection in use, which goes on."""
+        """Reads and dispatches messages. True: only replies came, on the connection in use, which is still healthy."""
         try:
             messages = link.read(receive=receive)
         except DThreadingError as error:
@@ -201,16 +202,16 @@ class Dialer:
             if link.watched:
                 took_s = now - self._give_up_at + self._attempt_s
                 self._attempt_s = max(self._attempt_s_near, min(2 * took_s, ATTEMPT_S_FAR))
-            # A session that comes here in jeopardy is given time for a keepalive.
+            # A session that arrives in jeopardy gets time for a keepalive.
             self._give_up_at = now + self._attempt_s
-            # From here on any thread writes there.
+            # From here on any thread may write to it.
             self.link = link
             if not self.cluster and link.welcome is not None:
                 self.cluster = link.welcome.cluster
         return answers and link.broken is None and not link.unsent and session is not None and not session.over
 
     def flush(self, clock: Callable[[], float]) -> None:
-        """Writes what waits, or watches whoever is writing: a thread may never come back from there."""
+        """Writes the outbox. If another thread is writing, watches that it does not get stuck."""
         link = self.current
         if link is None or link.flush():
             self._held_up = None
@@ -223,7 +224,7 @@ class Dialer:
             link.broken = link.broken or "a thread did not come back from a write"
 
     def drop(self, session: ClientSession | None, now: float, why: str, *, failed: bool = True) -> None:
-        """Gives the present connection up."""
+        """Drops the current connection."""
         link = self.current
         if link is None:
             return
@@ -242,7 +243,7 @@ class Dialer:
             self._failed(session, now)
 
     def close(self, *, forked: bool = False) -> None:
-        """Closes every descriptor. `forked`: they are the parent's as well, who goes on with them."""
+        """Closes every descriptor. `forked`: the parent still uses the connections."""
         for link in (self.link, self._dialing, *(link for _, link in self._graves)):
             if link is not None and (forked or not self._closed_in_time(link)):
                 link.close(at_once=True)
@@ -250,7 +251,7 @@ class Dialer:
 
     @staticmethod
     def _closed_in_time(link: Link) -> bool:
-        """Whoever is still at work there hears of its end, and is given a moment to come back."""
+        """Closes the link, and gives a thread that still uses it a moment to return."""
         until = monotonic() + LAST_S
         while not link.close():
             if monotonic() >= until:
@@ -265,7 +266,7 @@ class Dialer:
         elif link.broken is not None:
             self.drop(session, now, link.broken)
         elif link.welcome is not None and session is not self._announced:
-            # A call has asked for the next session already, and nobody would say Open for that one here.
+            # A call has already created the next session, and this connection would never send its Open.
             link.flush_last()
             self.drop(session, now, "its session was over", failed=False)
         elif link is self._dialing:
@@ -300,8 +301,8 @@ class Dialer:
             case wire.Opened(nonce=nonce, session=given) if (
                 session is not None and not session.id and nonce == session.opening.nonce and given in self._sessions
             ):
-                # A restored group gives ids again that were given after its backup. What this process has on record
-                # under that one would pass for held.
+                # A restored group reuses session ids that were assigned after its backup. This process's stale holds
+                # under that id would look valid.
                 session.opening.nonce = b""
                 link.outbox.append(frame(encode(wire.Close(given))))
                 link.flush_last()
@@ -320,7 +321,7 @@ class Dialer:
         except DThreadingError as error:
             self._trouble(session, error)
             self._failed(session, now)
-        except Exception as error:  # noqa: BLE001 - in a test that allows no network it may be anything
+        except Exception as error:  # noqa: BLE001 - a test that forbids the network may raise anything
             what = error.strerror if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
             why = f"connecting to {self._finder.name} failed: {what}{self._finder.hint}"
             self._trouble(session, GroupUnreachable(why))
@@ -347,11 +348,11 @@ class Dialer:
                 return
             if self.cluster:
                 self._follow(cluster, session, now)
-        if cluster or not self.cluster:  # one that has lost its disk knows no members
+        if cluster or not self.cluster:  # a replica that has lost its disk knows no members
             self._route.told(link.welcome.servers)
         self._route.leads(link.welcome.leader)
         if self._route.at_first and self._route.should_move(self._finder.name, link.peer, now):
-            # Whoever opened the session here would take it there at once. (Two replicas may each name the other.)
+            # A session opened here would move at once. Only on the first attempt: two replicas may each name the other.
             self.drop(session, now, "the leader is elsewhere", failed=False)
             return
         if session is not None and not session.over:
@@ -360,14 +361,14 @@ class Dialer:
             link.flush()
 
     def _follow(self, cluster: str, session: ClientSession | None, now: float) -> None:
-        """Our group was given up for this one, which may know less than we were told: no session goes on there."""
+        """Switches to a group restored from ours. It may lack acknowledged calls, so the session ends."""
         logger.warning("the group %s was restored as %s, with which this process goes on", self.cluster, cluster)
         self.cluster = cluster
         if session is not None and session.id:
             session.step(wire.Ended(session.id), now)
 
     def _refused(self, link: Link, session: ClientSession | None, error: DThreadingError) -> None:
-        """The other end is not what we look for, or does not speak our language."""
+        """Handles a rejection, or a peer that does not speak our protocol."""
         link.broken = str(error)
         if isinstance(error, Relayed) and not link.encrypted:
             self._finder.encrypt()
@@ -376,7 +377,7 @@ class Dialer:
         if session is not None and answers and session.opening.refused():
             return
         line = str(error) if link.name in str(error) else f"{link.name}: {error}"
-        if line not in self._said:  # which is tried again and again, until somebody mends it
+        if line not in self._said:  # the attempt repeats until the cause is fixed
             self._said.add(line)
             logger.warning("%s", line)
         if isinstance(error, ProtocolError) and link.welcome is not None:
@@ -384,7 +385,7 @@ class Dialer:
         self._trouble(session, error)
 
     def _trouble(self, session: ClientSession | None, error: DThreadingError) -> None:
-        """What waiting cannot mend is told to those who wait, unless there is a session to save."""
+        """Records the error. If retrying is pointless, fails the calls that wait for a session to open."""
         self.trouble = error
         if isinstance(error, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
             hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
@@ -392,8 +393,8 @@ class Dialer:
                 session.refuse(error)
 
     def _may_be_a_stranger(self, error: DThreadingError) -> bool:
-        """Whether that refusal may say more of the address than of us. Another secret where we have just begun is
-        ours that is wrong; not so once it has worked, or where somebody has only begun to listen.
+        """Whether the rejection may come from another program at that address. A mismatched secret at the first contact
+        means that ours is wrong; not so once it has worked, or if the address was unreachable a moment ago.
         """
         if isinstance(error, NotAuthenticated):
             return bool(self.cluster) or self._route.was_away(self._finder.name)

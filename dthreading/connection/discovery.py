@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From the settings to an endpoint to dial: looks names up in a thread of its own, and starts the embedded group.
+"""Finds the next endpoint to dial: runs DNS lookups in the background, and starts the embedded group.
 
-Nothing here blocks its caller, which is the thread that keeps the lease alive. What a name meant is used once: a name
-is looked up anew for each dial, so an address that has moved is never dialed for ever. While a name server hangs the
-other servers are tried; what it says in the end is used when its name's turn comes again.
+Nothing here blocks its caller, the thread that keeps the lease alive. A name is looked up again for each dial, so a
+stale address is not dialed for ever. While a lookup hangs the other servers are tried, and its result is used when that
+name's turn comes again.
 
-The name of a whole group is looked up beside that: with the first dial after each connection, wherever that goes, and
-when its records have had their time. So a program finds the present members when all whom it knew are gone, even while
-no name server answers.
+The name of a whole group is also looked up with the first dial after each connection, whichever server that goes to,
+and when its records expire. So a program finds the current members after all that it knew are gone, even if no name
+server answers then.
 """
 
 from __future__ import annotations
@@ -35,25 +35,24 @@ __all__ = ["Finder"]
 NEVER: Final = float("inf")
 
 LOOK_UP_S: Final = 2.0
-"""How long one look-up keeps the other servers waiting: as long as a replica that does not answer (see `dialer`)."""
+"""How long one lookup delays the other servers: as long as a replica that does not answer (see `dialer`)."""
 
 LOOK_AGAIN_S_MIN: Final = 10.0
-"""How long what was found of a group's name is good at least, while there is a connection: some records may not be
-remembered at all."""
+"""The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
 
 LOOK_AGAIN_S: Final = 60.0
-"""The same where no name server says how long, and after it could not be asked."""
+"""The interval if there is no TTL, and after a failed lookup."""
 
 _Found: TypeAlias = "deque[list[Endpoint] | DThreadingError]"
-"""Takes the one outcome of a look-up."""
+"""Receives the single result of a lookup."""
 
 
 class Finder:
-    """The ways to the group.
+    """Tells the dialer where to connect, and with which credentials.
 
     Args:
         settings: the servers, or the embedded group, and the secret.
-        luck: numbers in [0, 1).
+        luck: returns numbers in [0, 1).
         wake: called from another thread when a look-up has ended.
 
     """
@@ -69,13 +68,13 @@ class Finder:
         self._looking_up = ""
         self._give_up_at = 0.0
         self._running: dict[str, _Found] = {}
-        """Look-ups by name, also those that were given up for now."""
+        """Lookups by name, including those that are no longer waited for."""
         self._look_at = {server: 0.0 for server in settings.servers if ":" not in server}
-        """When to look again for each group's name."""
+        """When to look up each group's name again."""
         self._hosts: dict[str, str] = {}
-        """By address, the name that it was found under, which its certificate has."""
+        """The host name of each address that was found, for checking its certificate."""
         self._relayed: set[str] = set()
-        """Servers that something stands before. Once known, for ever: nobody gets us back to a plain connection."""
+        """Servers behind a relay, which need TLS. Never cleared, so that nobody can downgrade the connection."""
 
     def dial_at(self) -> float:
         """When `next` is due. The end of a look-up wakes the caller as well."""
@@ -86,11 +85,11 @@ class Finder:
         return self.route.dial_at
 
     def next(self, now: float) -> tuple[Endpoint, Identity | None] | None:
-        """Where to dial now, and what to prove there; None: not known yet.
+        """The endpoint to dial now and its credentials; None while a lookup is running.
 
         Raises:
-            GroupUnreachable: the name means nothing, or others may enter the folder of the embedded group.
-            NotAuthenticated: there is no secret that could be used.
+            GroupUnreachable: the name does not resolve, or the embedded group's folder is not private.
+            NotAuthenticated: there is no usable secret.
             WrongGroup: the servers belong to different groups.
 
         """
@@ -117,18 +116,20 @@ class Finder:
         return endpoint._replace(sealed=sealed, host=host), identity
 
     def doubts(self, welcome: Welcome, now: float) -> bool:
-        """Whether the server that `next` gave is not to be used before others have told which group they belong to."""
+        """Asks other servers for their group if need be. True: the current one must not be used until they have
+        answered.
+        """
         return self._one_group.doubts(self.name, welcome, self.route.members, now)
 
     def encrypt(self) -> None:
-        """Something stands before the server that `next` gave: from now on the connection to it is encrypted."""
+        """Uses TLS for the current server from now on, since it is behind a relay."""
         self._relayed.add(self.name)
 
     def failed(self, now: float) -> None:
-        """The server that `next` gave could not be reached, or does not serve.
+        """Notes that the current server could not be reached, or does not serve.
 
         Raises:
-            GroupUnreachable: the embedded group cannot be started; the sentence says why.
+            GroupUnreachable: the embedded group cannot be started.
 
         """
         self.route.failed(self.name, now)
@@ -138,19 +139,19 @@ class Finder:
 
     @property
     def hint(self) -> str:
-        """What is known of why nobody listens; empty, or ends a sentence."""
+        """A suffix for an error message that explains why nothing listens; may be empty."""
         return self._starter.hint if self._starter is not None else ""
 
     def succeeded(self) -> None:
-        """The group has taken our session up there."""
+        """The group has accepted our session at the current server."""
         self.route.succeeded(self.name)
         self._one_group.forget()
         if self._starter is not None:
             self._starter.found()
 
     def look_again(self, now: float) -> float:
-        """Asks for the names of groups that are due, and takes in what was found of them. When to do so again; the end
-        of a look-up wakes the caller as well.
+        """Starts the lookups of groups' names that are due, and takes in finished ones. Returns when to call again; the
+        end of a lookup wakes the caller as well.
         """
         if not self._look_at:
             return NEVER
@@ -169,7 +170,7 @@ class Finder:
         return min((at for name, at in self._look_at.items() if name not in self._running), default=NEVER)
 
     def _take(self, name: str, now: float) -> list[Endpoint] | DThreadingError:
-        """What a look-up that has ended has found."""
+        """The result of a finished lookup."""
         found = self._running.pop(name).popleft()
         lives_s = 0.0
         if not isinstance(found, DThreadingError):
@@ -198,7 +199,7 @@ class Finder:
             found.append(resolve.endpoints(name))
         except DThreadingError as error:
             found.append(error)
-        except Exception as error:  # noqa: BLE001 - whatever a resolver raises, the name was of no use
+        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
             found.append(GroupUnreachable(f"looking up {name} failed: {error}"))
         self._wake()
 

@@ -1,15 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the embedded local group lives: one durable replica for this user on this machine. (`embedded_start` starts
-it.)
+"""The directory and socket of the embedded group: one durable replica for this user on this machine.
 
-Its directory is $XDG_STATE_HOME/dthreading/<machine id> (~/.local/state/dthreading/<machine id>): the machine's id is
-in it because homes are shared between machines. Root's is in root's own home, also where `sudo` has kept the HOME of
-another.
+The directory is $XDG_STATE_HOME/dthreading/<machine id> (~/.local/state/dthreading/<machine id>). It includes the
+machine id because homes are shared between machines. Root's is in root's own home, even if `sudo` has kept another
+user's HOME.
 
-The replica listens on a socket in there. So that place follows from the directory alone, never from XDG_RUNTIME_DIR:
-two processes of one user may differ in that variable (a desktop and a cron job), would share the directory's lock, and
-one of them would look for the socket in the wrong place. Nor from /tmp, which is another one for a service with
-`PrivateTmp=`.
+The socket is in that directory. It is not in XDG_RUNTIME_DIR, which may differ between two processes of one user (a
+desktop and a cron job): they would share the directory's lock, and one would look for the socket in the wrong place.
+Nor is it in /tmp, which differs for a service with `PrivateTmp=`.
 """
 
 # ruff: noqa: UP020, UP029 - tests that replace the builtin `open` mean files of their own
@@ -36,10 +34,10 @@ SOCKET_NAME: Final = "socket"
 
 
 def directory() -> str:
-    """Where the group of this user on this machine keeps its data.
+    """The data directory of this user's group on this machine.
 
     Raises:
-        GroupUnreachable: this user has no home, or this system no replicas.
+        GroupUnreachable: this user has no home, or the system is not Linux.
 
     """
     if not IS_LINUX:
@@ -49,24 +47,24 @@ def directory() -> str:
         )
     home = _home()
     base = os.environ.get("XDG_STATE_HOME", "")
-    if not os.path.isabs(base):  # counts as not set, by the specification of that variable
-        if home is None:  # a number that no file names, as in a container
+    if not os.path.isabs(base):  # the XDG specification treats that as unset
+        if home is None:  # a uid without a passwd entry, as in a container
             raise GroupUnreachable(
                 "the embedded group needs a place, and this user has no home: set HOME or XDG_STATE_HOME, or name"
                 " servers in DTHREADING_SERVERS"
             )
         base = f"{home}/{STATE}"
-    # In one spelling: by its address we know the replica that is connected from the one that leads.
+    # Normalised: the connected replica and the leader are compared by address.
     place = absolute(f"{base}/dthreading/{_machine()}")
     if os.getuid() == 0 and home is not None and place.startswith(f"{home}/") and _owner(home) and _owner(place) != 0:
         roots = os.path.expanduser("~root")
-        if os.path.isabs(roots):  # else no file names root
+        if os.path.isabs(roots):  # else root has no passwd entry
             return absolute(f"{roots}/{STATE}/dthreading/{_machine()}")
     return place
 
 
 STATE: Final = ".local/state"
-"""Where in a home the state of programs is, unless XDG_STATE_HOME says otherwise."""
+"""The default of XDG_STATE_HOME, relative to the home."""
 
 
 def _home() -> str | None:
@@ -84,7 +82,7 @@ def _owner(path: str) -> int | None:
 
 
 def _anothers() -> str:
-    """What is wrong where our surroundings are those of another user; "" where they are our own."""
+    """An error message if XDG_STATE_HOME or HOME belongs to another user; else ""."""
     for name in ("XDG_STATE_HOME", "HOME"):
         base = os.environ.get(name, "")
         if os.path.isabs(base) and (owner := _owner(base)) is not None:
@@ -106,7 +104,7 @@ def server_name() -> str:
 
 
 MACHINE_ID: Final = "[0-9a-fA-F]{32}"
-"""The file of an image that was not booted yet has a word instead, the same on all machines."""
+"""An image that was never booted has a placeholder instead, the same on all machines."""
 
 
 MACHINE_ID_FILES: Final = ("/etc/machine-id", "/var/lib/dbus/machine-id")
@@ -119,22 +117,22 @@ def _machine() -> str:
             if re.fullmatch(MACHINE_ID, text):
                 return text
     with loading():
-        import hashlib  # noqa: PLC0415 - brings OpenSSL, which few need here
+        import hashlib  # noqa: PLC0415 - loads OpenSSL, and is rarely needed
     return hashlib.sha256(socket.gethostname().encode()).hexdigest()[:32]
 
 
 def private_folder(path: str) -> None:
-    """Makes the folder, or makes sure that it is ours alone.
+    """Creates the folder, or checks that it is private to this user.
 
     Raises:
-        GroupUnreachable: it is not, or it can't be made.
+        GroupUnreachable: it is not private, or cannot be created.
 
     """
     try:
         make_folders(os.path.dirname(path))
         if not os.path.exists(path):
             with contextlib.suppress(FileExistsError):
-                os.mkdir(path, 0o700)  # whose user we are, whatever it stands in
+                os.mkdir(path, 0o700)  # owned by this user, whoever owns its parent
         status = os.lstat(path)
     except OSError as error:
         raise GroupUnreachable(
@@ -146,10 +144,10 @@ def private_folder(path: str) -> None:
 
 
 def check_place() -> None:
-    """Makes nothing, and asks nobody: whether there is, or could be made, a folder of ours for the group.
+    """Checks that a private folder for the group exists or could be created. Creates nothing.
 
     Raises:
-        GroupUnreachable: no.
+        GroupUnreachable: it could not.
 
     """
     place = directory()
@@ -163,11 +161,11 @@ def check_place() -> None:
 
 
 def guard(server: str) -> None:
-    """Makes sure that nobody else can listen there. Asked before each dial, since whoever answers is obeyed: items are
-    unpickled. A folder that is missing is no danger.
+    """Checks that no other user can listen at that socket. Called before each dial, since the server is trusted: its
+    items are unpickled. A missing folder is no danger.
 
     Raises:
-        GroupUnreachable: its folder is not ours alone.
+        GroupUnreachable: the folder is not private to this user.
 
     """
     folder = os.path.dirname(server.removeprefix("unix:"))

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How the embedded local group is started, by the first process that needs it. It runs as
+"""Starts the embedded group, from the first process that needs it. It runs as
 
     python -m replicas.cli --embedded DIRECTORY
 
-but so that it finds both packages and msgpack where this program did, and nothing else of the program's. It takes the
-lock on DIRECTORY, which is the only election, and prints a line once it listens. When nobody needs it any more it stops
-listening, then unlocks. Whoever finds no listener starts one and dials again; a start that finds the lock taken ends at
-once, and its parent goes on dialing.
+but finds both packages and msgpack where this program did, and nothing else of the program's. It takes the lock on
+DIRECTORY, which is the only election, and prints a line once it listens. When it is no longer needed it stops
+listening, then unlocks. A client that finds no listener starts a replica and dials again. A replica that finds the lock
+taken exits at once, and its client goes on dialing.
 """
 
 # ruff: noqa: UP020, UP029 - tests that replace the builtin `open` mean files of their own
@@ -33,10 +33,10 @@ RETRY_S: Final = 0.02
 """Between two dials while the group starts: a try costs 20 us."""
 
 START_AGAIN_S: Final = 3.0
-"""A start that has come to nothing is tried again after so long: the one that held the lock may have been leaving."""
+"""The pause before a start without result is repeated: the replica that held the lock may have been exiting."""
 
 LOG_BYTES_MAX: Final = 1024 * 1024
-"""The log of the embedded replica is begun anew beyond this."""
+"""A larger log of the embedded replica is deleted at the next start."""
 
 LOG_NAME: Final = "log"
 
@@ -47,17 +47,17 @@ class Starter:
     def __init__(self) -> None:
         self._started_at: float | None = None
         self._output: Descriptor | None = None
-        """The read end of the replica's standard output: it ends when the replica does."""
+        """The read end of the replica's standard output, which reaches EOF when the replica exits."""
         self._said = b""
-        """What came from there: that it is ready, or why it ends, also where its log cannot take that."""
+        """Its output so far: that it is ready, or why it exits, even if its log cannot be written."""
         self.hint = ""
-        """What the last start found that is well as a rule: for those who wait in vain. Empty, or ends a sentence."""
+        """A suffix for timeout errors: the usually harmless reason why the last start exited. May be empty."""
 
     def ensure(self, now: float) -> None:
-        """Starts the group, unless it is on its way.
+        """Starts the group, unless it is starting.
 
         Raises:
-            GroupUnreachable: it cannot be started; the sentence says why.
+            GroupUnreachable: it cannot be started.
 
         """
         if self._output is not None and self._output.is_ours():
@@ -68,7 +68,7 @@ class Starter:
             self._output = Descriptor(raised(start(directory())))
 
     def found(self) -> None:
-        """The group is there."""
+        """Notes that the group is running."""
         self._started_at = None
         self.hint = ""
         if self._output is not None:
@@ -76,7 +76,7 @@ class Starter:
             self._output = None
 
     def _check(self) -> None:
-        """Whether the replica has refused to start. One that found the lock taken ends silently, and that is well."""
+        """Raises if the replica has failed to start. Finding the lock taken is not a failure."""
         assert self._output is not None
         try:
             came = os.read(self._output.number, 4096)
@@ -102,32 +102,33 @@ class Starter:
 
 
 REFUSAL: Final = "dthreading-server: "
-"""How the sentence begins with which the server refuses to start."""
+"""The prefix of the message with which the server refuses to start."""
 
 TRACEBACK_END: Final = r"[\w./-]*(Error|Exception)\b|\S*python\S*: |sh: "
-"""The last line of one, or what the interpreter says of a missing module, or the shell of a missing interpreter. (Lines
-of the log open with a date.)"""
+"""Matches the last line of a traceback, and the messages for a missing module or interpreter. (Log lines start with a
+date.)
+"""
 
 
 MAIN: Final = (
     "import sys, site; end = sys.argv.index('--'); sys.path += sys.argv[1:end]; del sys.argv[1 : end + 1]; site.main();"
     " from replicas.cli import main; sys.exit(main())"
 )
-"""Site-packages come last, as ever. Before the standard library, where PYTHONPATH would put them, a backport that lies
-there would be taken for the module that it once stood in for."""
+"""Our paths go after the standard library. Before it, where PYTHONPATH would put them, a backport in site-packages
+would shadow the module that it once stood in for.
+"""
 
 
 def start(data: str) -> int:
     """Starts the replica in a session and process group of its own, with none of our files; returns the read end of its
     standard output.
 
-    It is no child of ours: a program that waits for all its children must not wait for it. So a shell starts it, and
-    ends.
+    It must not be our child, since a program may wait for all its children. So a shell starts it, and exits.
     """
     if getattr(sys, "frozen", False) or not sys.executable:
         raise GroupUnreachable("a frozen program cannot start the embedded group: name servers in DTHREADING_SERVERS")
     with loading():
-        import subprocess  # noqa: PLC0415 - takes long, and most find a group that runs
+        import subprocess  # noqa: PLC0415 - slow, and the group is usually running
 
     private_folder(data)
     command = [sys.executable, "-P", "-S", "-c", MAIN, *_places(), "--", "--embedded", data]
@@ -152,7 +153,7 @@ def start(data: str) -> int:
             )
         finally:
             os.close(descriptor)
-        if shell.returncode > 0:  # one that was killed says nothing against another try, which comes by itself
+        if shell.returncode > 0:  # if it was killed, the next attempt may succeed
             shell.check_returncode()
     except (OSError, subprocess.SubprocessError) as error:
         os.close(reading)
@@ -164,13 +165,13 @@ def start(data: str) -> int:
 
 
 def _places() -> list[str]:
-    """The folders of both packages and of msgpack, wherever this program has them from."""
+    """The folders from which this program imported both packages and msgpack."""
     packages = os.path.dirname(os.path.dirname(__file__)), os.path.dirname(msgpack.__file__)
     return list(dict.fromkeys(os.path.dirname(os.path.realpath(package)) for package in packages))
 
 
 def _environment() -> dict[str, str]:
-    """Ours, without what would change the replica, and without the supervisor, whom it would tell that we are ready."""
+    """Our environment without what would affect the replica, and without systemd's socket, which it would notify."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
     for name in ("PYTHONOPTIMIZE", "PYTHONPATH", "NOTIFY_SOCKET"):
         environment.pop(name, None)

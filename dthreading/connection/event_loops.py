@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls of coroutines: how they are awaited, and what becomes of one that nobody awaits any more.
+"""Calls from coroutines: how they are awaited, and what happens to one that is cancelled.
 
-The service thread settles them as it does a thread's. Where that wakes a thread at its lock, here an `AsyncCall`
-stands, which wakes a future in its event loop. A loop is woken once for all answers that come together.
+The service thread settles them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
+resolves a future in its event loop. A loop is woken once for all answers that arrive together.
 
-There are three ways to call. `AsyncCall.answer` is awaited. `say` returns at once, and the call happens whatever
-becomes of its caller. `ask_now` holds the loop up for one round trip. All come to the group in the order of their
-making.
+There are three ways to call. `AsyncCall.answer` is awaited. `say` returns at once, and the call takes effect whatever
+happens to its caller. `ask_now` blocks the loop for one round trip. All reach the group in the order they were made.
 """
 
 from __future__ import annotations
@@ -42,20 +41,20 @@ __all__ = [
 ]
 
 SAID_MAX: Final = LANES_PER_SESSION_MAX // 4
-"""So many calls may be under way that nobody waits for. Each takes a call slot: who says more waits for the answer."""
+"""The most calls of `say` in flight, since each takes a call slot. Further ones block until they are answered."""
 
 MOMENT_S: Final = 0.002
-"""Between two looks at what is unanswered when the process ends."""
+"""How often an exiting process checks for unanswered calls."""
 
-running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - it is exported, and gives None in the place of an error
+running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
 
 
 class AsyncCall:
-    """One call on its way, asked again in a new session where its policy says so.
+    """One call of a coroutine, retried in a new session if its policy allows.
 
     Args:
-        question: what is asked.
-        unheard: is given an answer that comes for nobody. Without it, what such a call took is undone.
+        question: the request.
+        unheard: gets an answer that arrives after the caller has left. Without it, such a call is undone.
 
     """
 
@@ -69,13 +68,13 @@ class AsyncCall:
         self._sleeper: _Sleeper | None = None
         self._then: Callable[[Answer | Exception], object] | None = None
         self._calls: list[PendingCall] = []
-        """The attempt that is under way, if one is. Whoever takes it out ends it, which is one step for any thread."""
+        """The current attempt, if any. A list, so that exactly one thread can remove it, and then ends it."""
 
     async def answer(self) -> Answer:
-        """Asks, and waits. Whoever stops waiting for it calls `leave`, or awaits the `verdict`."""
+        """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `verdict`."""
         call = None
         while True:
-            # Tasks go on in the order of their answers, so also one waits whose answer is there at once.
+            # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
             self._sleeper = sleeper = _Sleeper(self.leave)
             try:
                 call = self._client.launch(self._question, self, call)
@@ -88,14 +87,14 @@ class AsyncCall:
                 return answer
 
     async def verdict(self) -> Answer | None:
-        """Withdraws it, and waits for what has come of it, however often the task is cancelled. None: nothing has."""
+        """Withdraws the call and awaits its final answer, ignoring cancellations. None: it had no effect."""
         if not self._calls:
             return None
         (call,) = self._calls
         self._client.withdraw(call)
         while not call.settled:
             self._sleeper = sleeper = _Sleeper(self.leave)
-            if not call.settled:  # else the news may have found nobody
+            if not call.settled:  # else the wake-up may have been missed
                 with contextlib.suppress(asyncio.CancelledError):
                     await sleeper.future
         self._sleeper = None
@@ -103,38 +102,38 @@ class AsyncCall:
         return self._client.collect(call) if call.sent else None
 
     def leave(self) -> None:
-        """Nobody waits for it any more."""
+        """Stops waiting for the call."""
         if not self._calls or self._then is not None or not self.locked():
             return
         if self._unheard is None:
             self._client.leave(self._calls.pop())
             return
-        if not self._question.policy.interrupt_keeps:  # else it has a lock to give up, and has to be sent for that
+        if not self._question.policy.interrupt_keeps:  # else it must be sent, to release its lock
             self._client.withdraw(self._calls[0])
         self._then = self._hand_on
         self.release()
 
     def run(self, then: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
-        """Asks, and returns at once. `then` is told what has come of it, by whichever thread."""
+        """Makes the call and returns at once. `then` is called with the outcome, in any thread."""
         self._then = then
         call = self._client.launch(self._question, self, former)
         self._calls.append(call)
-        if call.settled:  # the news may have found nobody
+        if call.settled:  # the wake-up may have been missed
             self.release()
 
     def _hand_on(self, outcome: Answer | Exception) -> None:
         if self._unheard is not None and not isinstance(outcome, Exception):
-            with contextlib.suppress(Exception):  # the session has ended, and all that it had with it
+            with contextlib.suppress(Exception):  # the session has ended, and its holds with it
                 self._unheard(outcome)
 
-    # --- in the place of a thread's lock
+    # --- the interface of the lock that a thread sleeps on
 
     def locked(self) -> bool:
-        """Whether anybody is to hear of it. In a forked child nobody is: the call and the loop are the parent's."""
+        """Whether to deliver the answer. Not in a forked child: the call and the loop are the parent's."""
         return self._process == os.getpid()
 
     def release(self) -> None:
-        """It is settled; for those that are `run`, it may be."""
+        """Called when the call is settled. After `run` or `leave` it may also be called earlier."""
         then, sleeper = self._then, self._sleeper
         if then is None:
             if sleeper is not None:
@@ -155,7 +154,7 @@ class AsyncCall:
             if outcome is None and self._unheard is None:
                 self.run(then, call)
                 return
-        except Exception as error:  # noqa: BLE001 - it is for `then` to see
+        except Exception as error:  # noqa: BLE001 - passed to `then`
             outcome = error.with_traceback(None)
         self._then = None
         if outcome is not None:
@@ -163,7 +162,7 @@ class AsyncCall:
 
 
 async def ask(question: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
-    """`Client.call` for a coroutine. It has no timeout: cancelled, it ends at once, and the call is left."""
+    """`Client.call` for a coroutine, without a timeout. If it is cancelled it returns at once, and leaves the call."""
     async_call = AsyncCall(question, unheard)
     try:
         return await async_call.answer()
@@ -172,8 +171,8 @@ async def ask(question: Question, unheard: Callable[[Answer], object] | None = N
 
 
 def ask_now(question: Question) -> Answer:
-    """The same for a plain function. A loop is held up for half of `patience` at most; a thread waits for a lease, and
-    so does whoever may have to start the embedded group.
+    """`ask` for a plain function. It blocks an event loop for half of `patience` at most. Without a loop, or if the
+    embedded group may have to start, it waits for a lease.
     """
     client = runtime.client()
     settings = client.settings
@@ -181,11 +180,11 @@ def ask_now(question: Question) -> Answer:
     return client.call_in_turn(question, settings.lease if is_patient else settings.patience / 2)
 
 
-# --- what nobody has to wait for ------------------------------------------------------------------------------------
+# --- calls that need not be awaited ---
 
 
 class SentCall:
-    """A call that happens whether it is awaited or not. If it fails and nobody awaits it, the log says so."""
+    """A call that takes effect whether or not it is awaited. A failure that nobody awaits is logged."""
 
     __slots__ = ("_failure", "_is_known", "_keeps", "_question", "_sleepers", "answer")
 
@@ -201,7 +200,7 @@ class SentCall:
         if self in _unanswered:
             sleeper = _Sleeper(None)
             self._sleepers.append(sleeper)
-            if self in _unanswered:  # else the news may have found nobody
+            if self in _unanswered:  # else the wake-up may have been missed
                 yield from sleeper.future
         if self._failure is not None:
             self._is_known = True
@@ -212,7 +211,7 @@ class SentCall:
             self.log_failure()
 
     def log_failure(self) -> None:
-        """If it has failed, and nobody has heard of that."""
+        """Logs the failure, unless it was already raised or logged."""
         if self._failure is not None and not self._is_known:
             self._is_known = True
             logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
@@ -221,7 +220,7 @@ class SentCall:
         return f"{self._question.operation} of {self._question.target}"
 
     def over(self, outcome: Answer | Exception) -> None:
-        """It is answered."""
+        """Records the outcome, and wakes the tasks that await it."""
         if isinstance(outcome, Exception):
             self._failure = outcome
         else:
@@ -235,11 +234,11 @@ _unanswered: Final[set[SentCall]] = set()
 
 
 def say(question: Question, keeps: object) -> SentCall:
-    """For what has nothing to answer. Where no loop runs it waits, and raises, as a thread's call does.
+    """Sends a call that returns no value. Without a running loop it blocks until the call is answered.
 
     Args:
-        question: what is said.
-        keeps: the proxy, which has to live until then.
+        question: the request.
+        keeps: the proxy, which must stay alive until the answer.
 
     """
     said = SentCall(question, keeps)
@@ -256,16 +255,16 @@ def say(question: Question, keeps: object) -> SentCall:
 
 
 def say_now(question: Question) -> SentCall:
-    """For what may be refused, which its caller is to hear at once: as `ask_now`."""
+    """As `ask_now`, for a call whose error the caller must get at once. Returns a finished awaitable."""
     ask_now(question)
     return SentCall(question, None)
 
 
 async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) -> bool:
-    """The end of an `async with` whose body has raised `kind`, or nothing. Returns whether `said` was waited for.
+    """Awaits `said` at the end of an `async with` whose body raised `kind`, if anything. Returns whether it completed.
 
-    Who is cancelled does not wait. And as asyncio's own blocks end without an await, what a body has got is not lost to
-    a cancellation that comes here.
+    A cancelled task does not wait. asyncio's own blocks exit without an await, so a cancellation that arrives here is
+    deferred, and the body's result is not lost.
     """
     if kind is not None and not issubclass(kind, Exception):
         return False
@@ -279,8 +278,8 @@ async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) 
 
 
 def _wait_for_answers() -> None:
-    """A program may end right after a `set()`."""
-    awaited = list(_unanswered)  # their finalizers would come too late
+    """Runs at exit, since a program may end right after a `set()`."""
+    awaited = list(_unanswered)  # their finalizers would run too late
     until = monotonic() + runtime.client().settings.lease if awaited else 0.0
     while _unanswered and monotonic() < until:
         sleep(MOMENT_S)
@@ -296,11 +295,11 @@ if hasattr(os, "register_at_fork"):
 
 
 class DeferredCancel:
-    """Around an await that is too far on to be cancelled: the task goes on, and is cancelled at its next await. Unless
-    that is taken back before, as at the end of an `asyncio.timeout` block.
+    """Defers the cancellation of an await that can no longer be undone. The task continues, and is cancelled at its
+    next await, unless it is uncancelled before, as at the end of an `asyncio.timeout` block.
 
-    `cancel()` of a task that awaits this one is only handed down. So where this one ends before another await, that one
-    has the result, and is cancelled at its own next await.
+    `cancel()` on a task that awaits this one is only passed down. So if this task finishes before another await, the
+    outer task gets the result, and is cancelled at its own next await.
     """
 
     __slots__ = ("_awaiting", "_before", "_task")
@@ -311,7 +310,7 @@ class DeferredCancel:
         self._awaiting = _awaiting(task)
 
     def postpone(self, cancelled: asyncio.CancelledError) -> None:
-        """That was raised, and is not passed on."""
+        """Schedules the caught cancellation to be delivered again."""
         if self._task is None:
             raise cancelled
 
@@ -320,7 +319,7 @@ class DeferredCancel:
                 task.uncancel()
                 task.cancel(*cancelled.args[:1])
 
-        before = min(self._before, self._task.cancelling() - 1)  # it may have been asked for before the await
+        before = min(self._before, self._task.cancelling() - 1)  # it may have been requested before the await
         self._task.get_loop().call_soon(again, self._task, before)
         for waiter, before, awaited in self._awaiting:
             if waiter.cancelling() > before:
@@ -328,13 +327,13 @@ class DeferredCancel:
 
 
 def _awaiting(task: asyncio.Task[Any] | None) -> list[tuple[asyncio.Task[Any], int, asyncio.Task[Any]]]:
-    """The tasks that stand at `await task`, and those that await them: each with how often it was cancelled, and the
-    one that it awaits.
+    """The tasks that await `task`, directly or not: each with its count of cancellations, and the task that it
+    awaits.
     """
     found = []
     tasks = [] if task is None else [task]
     for awaited in tasks:
-        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio tells it in no other way
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio has no public API for this
             waiter: Any = getattr(callback, "__self__", None)
             if getattr(waiter, "_fut_waiter", None) is awaited:
                 tasks.append(waiter)
@@ -349,7 +348,7 @@ class _Sleeper:
     """A future of the running loop that another thread can wake.
 
     Args:
-        deserted: is called instead where the loop is closed before it has heard of that.
+        deserted: called instead if the loop is closed before the wake-up is delivered.
 
     """
 
@@ -366,17 +365,17 @@ class _Sleeper:
         inbox.sleepers.append(self)
         if not inbox.is_announced:
             inbox.is_announced = True
-            with contextlib.suppress(RuntimeError):  # it is closed, and drops the delivery
+            with contextlib.suppress(RuntimeError):  # the loop is closed, and drops the delivery
                 self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
 
 
 class _Inbox:
-    """Those of one loop that are to be woken."""
+    """The sleepers of one loop that are to be woken."""
 
     def __init__(self) -> None:
         self.sleepers: deque[_Sleeper] = deque()
         self.is_announced = False
-        """A delivery is on its way."""
+        """A delivery is scheduled."""
 
     def take(self) -> Generator[_Sleeper]:
         self.is_announced = False
@@ -386,7 +385,7 @@ class _Inbox:
 
 
 class _Delivery:
-    """The callback that empties an inbox. A loop that is closed tells nobody, but it lets go of its callbacks."""
+    """The callback that empties an inbox. A loop gives no notice when it closes, but it drops its callbacks."""
 
     __slots__ = ("_inbox",)
 

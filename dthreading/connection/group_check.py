@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether all servers that were configured belong to one group. Where they don't, each program would have its locks
-from whichever answered it first, and two would hold one.
+"""Checks that all configured servers belong to one group. Otherwise each program would take its locks from whichever
+server answered first, and two could hold the same lock.
 
-A replica that is reached names the members of its group. A configured server that is none of them (it was replaced,
-goes by another name, was started without `--cluster`, or is somebody else's) is asked which group it belongs to, before
-the first session is opened. That is a round trip or two, and only where the list says something else than the group.
+The first replica that is reached names the members of its group. Any configured server that is not among them (it was
+replaced, has another name, was started without `--cluster`, or is somebody else's) is asked for its group before the
+first session is opened. That costs a round trip or two, and only if the configured list differs from the members.
 
-The same is asked before a process follows its group into one that was restored from it, of the former members too: a
-copy that somebody has made of a group that lives must not draw its programs away.
+The same check, which then includes the former members, runs before a process follows its group to one that was restored
+from it: a copy of a live group must not draw that group's clients away.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 __all__ = ["GroupCheck"]
 
 ANSWER_S: Final = 1.0
-"""How long a server may take to say whose it is. One that is gone says nothing, and must not keep us for long."""
+"""How long a server may take to name its group. A dead one never answers, and must not delay us for long."""
 
 
 class GroupCheck:
-    """What the configured servers have said of their groups.
+    """Asks servers for their group, and compares the answers.
 
     Args:
-        settings: the servers, and what proves who we are.
-        wake: called from another thread when one has answered.
+        settings: the servers and the credentials.
+        wake: called from another thread when a server has answered.
 
     """
 
@@ -45,21 +45,21 @@ class GroupCheck:
         self._settings = settings
         self._wake = wake
         self._met: tuple[str, Welcome] | None = None
-        """Who was reached last, if others were asked because of it."""
+        """The server whose `Welcome` started the current check."""
         self._asked: set[str] = set()
         self._answers: dict[str, Welcome | None] = {}
-        """What each has said; None: nothing, or no word of ours."""
+        """By server. None: it did not answer, or is no replica."""
         self.until = 0.0
-        """How long to wait for those that were asked."""
+        """The deadline for the answers."""
 
     @property
     def asks(self) -> bool:
-        """Whether some have not answered yet."""
+        """Whether some servers have not answered yet."""
         return len(self._answers) < len(self._asked)
 
     def doubts(self, server: str, welcome: Welcome, known: tuple[str, ...], now: float) -> bool:
-        """That server has said who is in its group. Whether there are others that must be asked first, among the
-        configured servers and the members that were `known` so far.
+        """Asks those configured servers and previously `known` members that `welcome` does not list. Returns whether
+        there are any.
         """
         members = set[object]().union(*map(_places, (server, *welcome.servers)))
         listed = (*self._settings.servers, *known)
@@ -78,7 +78,7 @@ class GroupCheck:
         return True
 
     def check(self) -> None:
-        """Those that were asked have answered, or had their time.
+        """Compares the answers, once all have come or the deadline has passed.
 
         Raises:
             WrongGroup: one of them belongs to another group.
@@ -90,14 +90,14 @@ class GroupCheck:
         for other in self._asked:
             theirs = self._answers.setdefault(other, None)
             if theirs is not None and _are_two(ours, theirs):
-                self.forget()  # by the next try somebody may have mended it
+                self.forget()  # it may be corrected before the next try
                 raise WrongGroup(
                     f"the list of servers names two groups, so no lock would be safe: {server} belongs to the group"
                     f" {ours.cluster}, and {other} to {theirs.cluster}. `dthreading status` shows who is in which"
                 )
 
     def forget(self) -> None:
-        """What was said counts no more: whoever is in doubt next is asked anew."""
+        """Discards the answers, so that the next check asks again."""
         self._asked, self._answers = set(), {}
 
     def _ask(self, server: str, answers: dict[str, Welcome | None]) -> None:
@@ -105,14 +105,16 @@ class GroupCheck:
         try:
             answer = meet(self._settings, server, ANSWER_S)
         except (OSError, DThreadingError):
-            pass  # whatever is there, no program has its locks from it
+            pass  # no program gets its locks from it
         finally:
             answers[server] = answer
             self._wake()
 
 
 def _are_two(one: Welcome, other: Welcome) -> bool:
-    """Whether both may hand out locks: not while one is not formed, or was given up for the other and leads nobody."""
+    """Whether two groups may both grant locks: not if one is unformed, or was replaced by the other and has no
+    leader.
+    """
     if one.cluster == other.cluster or not one.cluster or not other.cluster:
         return False
     is_over = (descends(other.cluster, one.cluster) and not one.leader) or (
@@ -122,7 +124,7 @@ def _are_two(one: Welcome, other: Welcome) -> bool:
 
 
 def _places(server: str) -> set[object]:
-    """Where it may be, as far as that is known without a look-up: `localhost` is one of two addresses."""
+    """The addresses that `server` may have, without a DNS lookup: `localhost` stands for two."""
     host, _, port = server.rpartition(":")
     names = [f"{address}:{port}" for address in resolve.LOOPBACK] if host == "localhost" else [server]
     return {name if (endpoint := resolve.numeric(name)) is None else endpoint.address for name in names}

@@ -142,7 +142,7 @@ class KeepProtocol:
         return next((other for other in namesakes if (other.namespace, other.kind, other.arguments) == alike), own)
 
     def locked(self) -> bool:
-        """With `release`, stands in for the lock that a caller sleeps on: see `reader.tell`."""
+        """With `release`, stands in for the lock that a caller sleeps on: see `Service.wake_callers`."""
         return self._call.settled and not (self._call.finished or self._call.abandoned)
 
     def release(self) -> None:

@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One connection to one replica: the handshake, frames to messages, and a write end that many threads share. (Who
-reads is decided in `reader`.)
+"""One non-blocking connection to one replica: the handshake, framing, and writes from many threads.
 
-`outbox` takes frames from any thread; whoever has put one in calls `flush`, which writes all that is there in one
-system call, or leaves it to the thread that is writing already (which looks again before it goes). The write lock
-belongs to this connection and to nothing else: a thread may be stopped for ever while it writes (a signal handler that
-waits for an answer, Ctrl-C at the wrong instruction), and then the whole connection is given up for a new one. The
-protocol makes that harmless, since everything unanswered is sent again, and nothing happens twice.
+Any thread may append a frame to `outbox`, and then calls `flush`. That writes all queued frames in one system call, or
+leaves them to the thread that is already writing, which checks the outbox again before it returns. A thread may stop
+for ever in the middle of a write (a signal handler that waits for an answer, Ctrl-C at the wrong instruction). So the
+write lock belongs to this connection alone, and the connection is then replaced. That is harmless: unanswered calls are
+resent, and none is applied twice.
 """
 
 from __future__ import annotations
@@ -40,37 +39,39 @@ READ_BYTES: Final = 65536
 """What one read takes at most: a larger buffer would be mapped and unmapped on each call."""
 
 LAST_S: Final = 0.5
-"""How long to wait for another thread's write when our last words are to leave: it is all but done."""
+"""How long a final flush waits for another thread's write, which is nearly done."""
 
 WRITE_BYTES: Final = 256 * 1024
 """About how much is joined for one write: enough to fill any socket, little enough to copy."""
 
 
 NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
-"""A replica that has hung up must not end a program that has SIGPIPE at its default, as command-line tools do. (On
-macOS `connect` sees to that.)"""
+"""A closed connection must not kill a program that leaves SIGPIPE at its default, as command-line tools do. (On macOS
+`connect` sets a socket option instead.)
+"""
 
 NO_HURRY: Final = NO_SIGNAL | getattr(socket, "MSG_MORE", 0)
-"""Linux keeps what is sent by TCP with this flag until more comes or the process ends, for 0.2 s at most: so a word
-that nobody waits for costs no packet, and wakes no replica. It is thrown away where the process ends with an answer
-unread, so this is for when none is to come."""
+"""Linux holds TCP data that is sent with this flag until more follows or the process exits, for 0.2 s at most. So a
+message that nobody waits for costs no packet, and wakes no replica. The data is discarded if the process exits with an
+answer unread, so use this only when no answer is expected.
+"""
 
 
 class Link:
-    """A connection, from the call of connect() on.
+    """A connection, from the start of connect() on.
 
     Args:
-        endpoint: where to.
-        identity: for the handshake; None on a Unix socket.
+        endpoint: the replica's address.
+        identity: the credentials for the handshake; may be None on a Unix socket.
 
     Raises:
-        OSError: there is nobody there.
+        OSError: connect() failed at once.
 
     """
 
     encrypted = False
     watched = False
-    """Whether it leads to another machine, which may be gone without a word: see `silence`."""
+    """Whether the peer is on another machine, which may vanish silently: see `dead_peers`."""
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
         self.name = endpoint.name
@@ -79,23 +80,22 @@ class Link:
         self.outbox: deque[bytes] = deque()
         self.connecting = True
         self.welcome: Welcome | None = None
-        """The replica's last word of the handshake, once it is there."""
+        """Set when the handshake is complete."""
         self.broken: str | None = None
-        """Why this connection is of no more use. Any thread may set it, and wakes the service thread."""
+        """Why this connection is unusable. Any thread may set it, and then wakes the service thread."""
         self.unsent = b""
-        """What the socket would not take: the service thread goes on with it as soon as there is room."""
+        """Bytes that the socket did not take. The service thread writes them when there is room."""
         self.role = ReadRole()
-        """Who reads."""
         self.inbox: deque[bytes] = deque()
-        """Frames that a calling thread has read and that are not for it: the service thread's, before it reads on."""
+        """Frames that a caller has read but not handled. The service thread handles them before it reads more."""
         self.catching_up = False
-        """The service thread is at them: what it has taken from `inbox` may not be done yet."""
+        """The service thread has taken frames from `inbox`, and may not have handled them yet."""
         self._connector = Connector(Role.CLIENT, identity, os.urandom(16))
         self._decoder = FrameDecoder(HANDSHAKE_FRAME_BYTES_MAX)
         self._writing = _thread.allocate_lock()
         self._writer = 0
         self.written = 0
-        """Counts writes, so that one who waits sees whether there is progress."""
+        """Counts writes, so that a waiting thread can detect progress."""
         self.socket, self._descriptor = _open(endpoint.family)
         try:
             self.socket.setblocking(False)
@@ -110,7 +110,7 @@ class Link:
     # --- any thread ---
 
     def flush(self, flags: int = NO_SIGNAL) -> bool:
-        """Writes what waits in the outbox. False: another call is writing, and its thread may never come back to it."""
+        """Writes the outbox. False: another call holds the write lock, and may never release it."""
         while self.outbox and not self.unsent and self.broken is None:
             if not self._writing.acquire(False):
                 if self._writer == _thread.get_ident():
@@ -120,7 +120,7 @@ class Link:
                 self._writer = _thread.get_ident()
                 self._write(flags)
             except BaseException as error:
-                # Ctrl-C, a full memory: nobody knows how much has left.
+                # Ctrl-C or MemoryError: it is unknown how much was sent.
                 self.broken = f"writing was cut short by {type(error).__name__}"
                 raise
             finally:
@@ -129,7 +129,7 @@ class Link:
         return True
 
     def check_stuck(self, written: int) -> None:
-        """Somebody has waited a while for the writer of write `written`: if it has not come back, it will not."""
+        """Marks the link as broken if write number `written`, for which the caller has waited a while, still runs."""
         if self.written == written and not self.flush() and self.broken is None:
             self.broken = "a thread did not come back from a write"
 
@@ -156,7 +156,7 @@ class Link:
         return False
 
     def _waiting(self) -> bytes:
-        """What waits in the outbox, or as much of it as is written at once."""
+        """Removes frames from the outbox, up to about `WRITE_BYTES`, and joins them."""
         outbox = self.outbox
         try:
             first = outbox.popleft()
@@ -170,11 +170,11 @@ class Link:
             size += len(frames[-1])
         return b"".join(frames)
 
-    # --- whoever has the role of reading ---
+    # --- the thread that has the read role ---
 
     def receive(self) -> list[bytes]:
-        """The frames that have come since. That the connection has ended, or what came is no frame, `broken` and
-        `spoiled` say. (A caller has just written, which looks whether the socket still is ours.)
+        """Reads once, and returns the complete frames. Errors show in `broken` and `is_corrupt`. A caller need not
+        check that the descriptor is still ours: its write has just done so.
         """
         try:
             data = self.socket.recv(READ_BYTES)
@@ -195,25 +195,24 @@ class Link:
 
     @property
     def spoiled(self) -> bool:
-        """Whether something came that is no frame. `read` raises it, after what came before it."""
+        """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
         return self._decoder.broken is not None
 
     # --- the service thread ---
 
     def hurry(self) -> None:
-        """What was written with `NO_HURRY`, and still waits for more, leaves now."""
+        """Sends at once what was written with `NO_HURRY`."""
         if self.socket.family != AF_UNIX and self._is_ours():
-            with contextlib.suppress(OSError):  # it has ended
-                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # which sends all that there is
+            with contextlib.suppress(OSError):  # the connection has ended
+                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # this pushes pending data
 
     def flush_last(self, flags: int = NO_SIGNAL) -> None:
-        """Writes what waits before the connection or the process may end; waits a moment for a thread that writes."""
+        """Flushes before the connection or the process may end. Waits briefly if another thread is writing."""
         if not self.flush(flags) and self.broken is None and self._writing.acquire(True, LAST_S):
             self._writing.release()
             self.flush(flags)
 
     def fileno(self) -> int:
-        """For poll."""
         return self.socket.fileno()
 
     @property
@@ -222,13 +221,13 @@ class Link:
         return self.connecting or bool(self.unsent)
 
     def writable(self) -> None:
-        """The socket has room, or is connected."""
+        """Continues when the socket has room, or connect() has finished."""
         if not self._is_ours():
             return
         if self.connecting:
             code = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if code:
-                why = os.strerror(code) if IS_POSIX else errorcode.get(code, code)  # no words for sockets there
+                why = os.strerror(code) if IS_POSIX else errorcode.get(code, code)  # strerror lacks Winsock's codes
                 self.broken = f"connecting to {self.name} failed: {why}"
                 return
             self.connecting = False
@@ -245,7 +244,7 @@ class Link:
             self.flush()
 
     def _connected(self) -> None:
-        """There is a connection: the handshake begins."""
+        """Starts the handshake."""
         self._greet(self._look_at_peer())
 
     def _greet(self, binding: Binding) -> None:
@@ -256,14 +255,14 @@ class Link:
         self.flush()
 
     def read(self, *, receive: bool = True) -> list[Message]:
-        """The messages that have come since; handshake frames are handled here.
+        """Returns the messages received. Handshake messages are handled here.
 
         Args:
-            receive: False: only what calling threads have left to us.
+            receive: False: decode only the frames that callers have left in `inbox`.
 
         Raises:
-            NotAuthenticated: and other refusals of the handshake.
-            ProtocolError: what came is not our protocol.
+            NotAuthenticated: or another refusal of the handshake.
+            ProtocolError: the peer does not speak our protocol.
 
         """
         if receive and self._is_ours():
@@ -289,7 +288,7 @@ class Link:
                 except NotAuthenticated as error:
                     self._say(self._connector.parting(error))
                     raise
-            case Welcome() if self._connector.satisfied:  # or whoever took the port would just leave the challenge out
+            case Welcome() if self._connector.satisfied:  # or an impostor could skip the challenge
                 self.welcome = message
                 self._decoder.body_bytes_max = FRAME_BYTES_MAX
             case _:
@@ -298,7 +297,7 @@ class Link:
     def _look_at_peer(self) -> Binding:
         try:
             address = self.socket.getpeername()
-        except OSError:  # it has ended again, which whoever writes to it will find out
+        except OSError:  # already closed, which the next write reports
             return UNIX
         if not isinstance(address, tuple):
             return to_unix(self.socket)
@@ -306,14 +305,14 @@ class Link:
         return Binding.to_address(address)
 
     def close(self, *, at_once: bool = False) -> bool:
-        """Lets go of the socket. False: a thread is reading or in the middle of a write; shut down for now, which ends
-        both, call again later.
+        """Closes the socket. False: another thread is reading or writing. The socket is then only shut down, which
+        interrupts both; call again later.
 
-        A descriptor must not be closed under another thread: its number could be another file's by the time of the
-        read or write.
+        A descriptor must not be closed while another thread uses it: its number could be reused for another file before
+        that thread's read or write.
 
         Args:
-            at_once: close it all the same, and shut nothing down: in a forked child the connection is the parent's.
+            at_once: close regardless, and without a shutdown: in a forked child the connection is the parent's.
 
         """
         if self.broken is None:
@@ -336,7 +335,7 @@ class Link:
 
 
 class _Handle:
-    """In the place of a `Descriptor` on Windows: a socket is no file there, so no program closes it with its files."""
+    """Replaces `Descriptor` on Windows, where a socket is no file, and so is not closed with a program's files."""
 
     def __init__(self, made: socket.socket) -> None:
         self.close = made.close
@@ -346,11 +345,11 @@ class _Handle:
 
 
 class _Cookie(Descriptor):
-    """Knows a socket by its cookie, since that is asked before each write. `fstat` costs more, and lets go of the
-    interpreter: a busy program would change threads there.
+    """Identifies a socket by SO_COOKIE, since the check runs before each write. `fstat` costs more and releases the
+    GIL, so a busy program would switch threads there.
 
     Raises:
-        OSError: this kernel has none.
+        OSError: the kernel has no SO_COOKIE.
 
     """
 
@@ -369,7 +368,7 @@ class _Cookie(Descriptor):
 
 
 def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
-    """A socket where a program's own files do not come (see `os_calls`), and what closes it."""
+    """Creates a socket with a high descriptor (see `os_calls.HIGH`), and the object that closes it."""
     made = socket.socket(family, socket.SOCK_STREAM)
     if not IS_POSIX:
         return made, _Handle(made)

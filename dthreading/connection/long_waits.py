@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Waits of threads that take long: noted for the search for deadlocks, and the log says who has what they wait for.
+"""How a thread sleeps for an answer. A long wait is registered for deadlock detection, and logged with the holder.
 
-A short wait pays nothing for it. A long one is told once, from a thread of its own: handlers of the logger are the
-user's code. One that waits for a lock of ours itself says nothing of that, or it would wait for its own words.
+A short wait pays nothing for this. A long one is logged once, from a thread of its own, since log handlers are user
+code. A handler's own wait for one of our locks is not logged, or it would wait for its own record.
 """
 
 from __future__ import annotations
@@ -28,21 +28,22 @@ if TYPE_CHECKING:
 __all__ = ["LONG_S", "endless", "sleep"]
 
 LONG_S: Final = 2.0
-"""A wait that is longer is worth a line: by then somebody wonders."""
+"""A wait that lasts longer is worth a log line."""
 
 TOLD_MAX: Final = 8
-"""So many waits that go on are told of; a thousand threads may wait at once, for one lock or for as many."""
+"""The most ongoing waits that are logged: a thousand threads may wait at once, for one lock or for as many."""
 
 _told: Final[dict[tuple[str, str], PendingCall]] = {}
-"""By object, the wait that was told of. Its operations are single steps in C, so its users share no lock."""
+"""The logged wait of each object. Dict operations are atomic, so it needs no lock."""
 
 endless: Final[dict[object, tuple[PendingCall, int]]] = {}
-"""The long waits that no timeout ends, each with the number of its thread. By that number; and by the event loop that
-the thread runs, whose tasks all wait with it."""
+"""Long waits without a timeout, each with its thread's token. Keyed by that token, and by the thread's event loop,
+whose tasks are all blocked with it.
+"""
 
 
 def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
-    """Until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, when that has taken long."""
+    """Sleeps until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, after `LONG_S`."""
     if call.is_long and (most_s < 0 or call.policy.interrupt_keeps):  # a Condition's waiter needs its lock back
         _wait_noted(call, most_s)
     elif call.is_long or 0 <= most_s <= LONG_S:
@@ -67,7 +68,7 @@ def _wait_noted(call: PendingCall, most_s: float) -> None:
 
 
 def _wait(call: PendingCall, most_s: float) -> bool:
-    """Whether it was woken."""
+    """Returns whether the call was woken."""
     while LOCK_WAIT_S > 0 and not 0 <= most_s <= LOCK_WAIT_S:
         if call.wake.acquire(True, LOCK_WAIT_S):
             return True
@@ -84,14 +85,14 @@ def _is_logging() -> bool:
 
 
 def _is_first(call: PendingCall) -> bool:
-    """Whether nobody here waits for the same and was told of, nor too many for other things."""
+    """Registers `call` as logged, unless a wait for the same object is already, or too many others are."""
     for place, former in list(_told.items()):
         if former.settled or former.abandoned:
             _told.pop(place, None)
     place = (call.target.namespace, call.target.name)
     if len(_told) >= TOLD_MAX or _told.setdefault(place, call) is not call:
         return False
-    if len(_told) > TOLD_MAX:  # others came at the same moment
+    if len(_told) > TOLD_MAX:  # a race with other threads
         del _told[place]
         return False
     return True
@@ -103,7 +104,7 @@ def _tell(call: PendingCall, settings: Settings) -> None:
         objects = ask_any(settings, "locks", (target.name,))
     except (OSError, DThreadingError) as error:
         if not isinstance(error.__cause__, NotAllowed):
-            return  # that nobody answers is said elsewhere
+            return  # an unreachable group is logged elsewhere
         who = "another client: `dthreading locks` says to an operator by which"
     else:
         place = (target.namespace, target.name)
@@ -113,7 +114,7 @@ def _tell(call: PendingCall, settings: Settings) -> None:
 
 
 def _holders(known: dict[str, Any], call: PendingCall) -> str:
-    """In words; empty when there are none any more."""
+    """Describes the holders; empty if there are none any more."""
     here = call.session.id if call.session is not None else 0
     if known["kind"] == "Lock" and [holder["session"] for holder in known["holders"]] == [here]:
         _, thread = call.arguments

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What name servers say: the SRV records of a group's name, and addresses. The only user of dnspython.
+"""DNS queries for the SRV records of a group's name, and for addresses. The only user of dnspython.
 
-The system has no call for SRV records, so they are asked for here by the rules of resolv.conf(5). dnspython's own
-resolver gives up at the first name of the search list that fails, and waits anew for a dead server at each question.
+The C library has no call for SRV records, so this follows the rules of resolv.conf(5) itself. dnspython's resolver
+gives up at the first name of the search list that fails, and waits for a dead server again with each query.
 
-May block for seconds, so it is never called by a thread that others wait for.
+It may block for seconds, so no thread that others wait for calls it.
 """
 
 from __future__ import annotations
@@ -23,38 +23,39 @@ from dthreading.wire.text import family_of, is_numeric, rows_of
 __all__ = ["NameServers", "Service"]
 
 SERVICE: Final = "_dthreading._tcp"
-"""What stands before a domain in the SRV records of a group."""
+"""The prefix of a group's SRV records."""
 
 RESOLV_CONF: Final = "/etc/resolv.conf"
 
 PORT: Final = 53
 
 ATTEMPTS: Final = 2
-"""How often a name server may be silent before it is asked no more: a packet may get lost."""
+"""How often a name server may fail to answer before it is skipped: a packet may get lost."""
 
 SYSTEM_TRY_S: Final = 2.0
-"""How long a name server of the system may take, which may have to ask others."""
+"""The timeout for a name server of the system, which may have to ask others."""
 
 CHOSEN_TRY_S: Final = 0.6
-"""The same for one of the settings: three of them within the time that a client waits for a look-up (see `discovery`).
-They may be replicas, of which one is down."""
+"""The timeout for a configured one, so that three fit into `discovery.LOOK_UP_S`. They may be replicas, of which one is
+down.
+"""
 
 
 class Service(NamedTuple):
     """Where one replica listens."""
 
     host: str
-    """A whole name, with its final dot."""
+    """A fully qualified name, with its final dot."""
     port: int
     lives_s: float
-    """How long that may be believed."""
+    """The record's TTL."""
 
 
 class NameServers:
-    """Those of one look-up. The system's are read anew for each, since a laptop travels.
+    """The name servers of one lookup. The system's are read again for each, since a laptop changes networks.
 
     Args:
-        chosen: by the settings, in place of the system's.
+        chosen: the configured name servers, which replace the system's.
 
     """
 
@@ -63,10 +64,10 @@ class NameServers:
         self._servers = list(chosen or system) * ATTEMPTS
         self._try_s = CHOSEN_TRY_S if chosen else SYSTEM_TRY_S
         self.trouble = ""
-        """Why the last question that failed did so."""
+        """Why the last failed query failed."""
 
     def services(self, domain: str) -> list[Service]:
-        """The replicas of that name in the order to try; none where no SRV records are to be had."""
+        """The replicas of that domain in the order to try; empty if no SRV records are found."""
         for name in self._whole(domain):
             if found := self._ask(f"{SERVICE}.{name}", "SRV"):
                 records = sorted(found, key=lambda record: (record.priority, -record.weight))
@@ -74,24 +75,24 @@ class NameServers:
         return []
 
     def addresses(self, host: str) -> list[str]:
-        """All of that host. (Those that come along with SRV records may be some of them only.)"""
+        """All addresses of the host. (The additional records of an SRV answer may be incomplete.)"""
         for name in self._whole(host):
             if found := [record.address for kind in ("A", "AAAA") for record in self._ask(name, kind) or ()]:
                 return found
         return []
 
     def _whole(self, name: str) -> list[str]:
-        """What the name may mean, in the system's order."""
+        """The fully qualified candidates for `name`, in the system's order."""
         if name.endswith("."):
             return [name]
         searched = [f"{name}.{domain}." for domain in self._search]
         return [f"{name}.", *searched] if name.count(".") >= self._ndots else [*searched, f"{name}."]
 
     def _ask(self, name: str, kind: str) -> Any:
-        """The records, from the first name server that knows whether there are any; else None."""
+        """The records from the first name server that gives a definite answer; None if there are none."""
         try:
             question = dns.message.make_query(name, kind)
-        except (dns.exception.DNSException, UnicodeError):  # too long, say, which the system will say as well
+        except (dns.exception.DNSException, UnicodeError):  # too long, say, which the system's lookup reports too
             return None
         for host, port in list(self._servers):
             try:
@@ -108,7 +109,7 @@ class NameServers:
     def _exchange(self, question: dns.message.Message, host: str, port: int) -> Any:
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.settimeout(self._try_s)
-            # Connected, so that a port where nobody listens is known at once. The system reads a `%eth0`.
+            # Connected, so that a closed port fails at once. getaddrinfo parses a scope such as `%eth0`.
             udp.connect(socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0][4])
             udp.send(question.to_wire())
             try:
@@ -121,7 +122,7 @@ class NameServers:
 
 
 def _resolv_conf() -> tuple[list[tuple[str, int]], list[str], int]:
-    """The system's name servers, its search list, and the dots from which on a name is first tried as it is."""
+    """The system's name servers, search list and `ndots`."""
     servers, search, ndots = [], [socket.gethostname().partition(".")[2]], 1
     rows = [*rows_of(RESOLV_CONF), ["options", *os.environ.get("RES_OPTIONS", "").split()]]
     for word, *values in rows:

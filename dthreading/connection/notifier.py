@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the service thread's log lines from another thread.
+"""The package's logger, which hands the service thread's records to another thread.
 
-Handlers of the logger are the user's code. One may put records into a queue of ours, and its own lock may be held by a
-thread that waits for the group just then: whoever brings all answers must never wait for either.
+Log handlers are user code. One may put records into a queue of ours, and its lock may be held by a thread that is
+waiting for the group. The service thread delivers all answers, so it must never wait for either.
 """
 
 from __future__ import annotations
@@ -23,32 +23,32 @@ if TYPE_CHECKING:
 __all__ = ["INFO", "by_another", "complain", "finish", "logger"]
 
 UNTOLD_MAX: Final = 1000
-"""What waits for a handler that does not come back; the oldest gives way."""
+"""The most records that are queued behind a blocked handler. The oldest are dropped."""
 
 LAST_S: Final = 1.0
-"""How long the end of the process waits for a handler."""
+"""How long an exiting process waits for a handler."""
 
 
 def complain() -> None:
-    """Tells of the present error of the user's code as of one that ends its thread; but this thread goes on."""
+    """Reports the current exception, raised by user code, through `threading.excepthook`. This thread continues."""
     with contextlib.suppress(BaseException):
         threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), threading.current_thread())))
 
 
 class _Worker:
-    """Runs what it is given, in order, in a thread that ends when there is nothing more."""
+    """Runs functions in order, in a thread that exits when the queue is empty."""
 
     def __init__(self) -> None:
         self._untold: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque(maxlen=UNTOLD_MAX)
         self._running = _thread.allocate_lock()
-        """Held for whoever runs them."""
+        """Held on behalf of the thread that runs them."""
 
     def tell(self, call: Callable[..., object], *arguments: Any) -> None:
         self._untold.append((call, arguments))
         if self._running.acquire(blocking=False):
             try:
                 threading.Thread(target=self._run, name="dthreading-log", daemon=True).start()
-            except RuntimeError:  # too many threads, or the interpreter's end: better here than not at all
+            except RuntimeError:  # too many threads, or interpreter shutdown: better here than not at all
                 self._run()
 
     def _run(self) -> None:
@@ -61,17 +61,17 @@ class _Worker:
                 except BaseException:  # noqa: BLE001 - sys.exit() in a handler, too
                     complain()
             self._running.release()
-            begun = bool(self._untold) and self._running.acquire(blocking=False)  # something may have come since
+            begun = bool(self._untold) and self._running.acquire(blocking=False)  # more may have been queued since
 
 
 _teller = _Worker()
 _silent: Final[set[int]] = set()
-"""Threads that leave the telling to another."""
+"""Threads whose records are handled by the worker."""
 
 
 @contextlib.contextmanager
 def by_another() -> Iterator[None]:
-    """The calling thread serves a client: meanwhile another one tells what it has to say."""
+    """Within this block, the calling thread's records are handled by the worker."""
     me = _thread.get_ident()
     _silent.add(me)
     try:
@@ -88,7 +88,7 @@ def _tell(call: Callable[..., object], *arguments: Any) -> None:
 
 
 def finish() -> None:
-    """Waits for a moment until all is told: the process is about to end."""
+    """Waits briefly until all records are handled, because the process is about to exit."""
     told = _thread.allocate_lock()
     told.acquire()
     _tell(told.release)
@@ -96,18 +96,19 @@ def finish() -> None:
 
 
 DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40
-"""As `logging` numbers them."""
+"""The levels of `logging`."""
 
 
 class _Logger:
-    """The logger `dthreading`. A record says who made it, and when.
+    """A front for the logger `dthreading`. Records are created in the calling thread, so they show its name and time.
 
-    It does not load `logging`, which takes milliseconds: too long for a short program, and too late for the service
-    thread. Where nobody else has, nobody has said what to do with records, and they are shown as that shows them then.
+    It does not import `logging`, which takes milliseconds: too long for a short program, and too late for the service
+    thread. If the program has not imported it, it is unconfigured, and records are printed as `logging.lastResort`
+    would.
     """
 
     def hears(self, level: int) -> bool:
-        """Whether anybody does who would be told of that."""
+        """Whether a record of that level would be handled."""
         logger = _of_program()
         return level >= WARNING if logger is None else logger.isEnabledFor(level)
 
@@ -149,7 +150,7 @@ _found: Final[list[logging.Logger]] = []
 
 
 def _of_program() -> logging.Logger | None:
-    """None: the program has not loaded `logging`, or is about to."""
+    """The real logger; None if the program has not imported `logging`, or is still importing it."""
     if not _found:
         get = getattr(sys.modules.get("logging"), "getLogger", None)
         if get is None:
@@ -163,7 +164,7 @@ def _show(
     arguments: tuple[object, ...],
     error: tuple[type[BaseException], BaseException, TracebackType | None] | None,
 ) -> None:
-    with contextlib.suppress(Exception):  # there may be no standard error, or nobody who reads it
+    with contextlib.suppress(Exception):  # stderr may be missing or closed
         sys.stderr.write(f"{text % arguments if arguments else text}\n")
         sys.stderr.flush()
         if error is not None:
@@ -174,15 +175,15 @@ logger: Final = _Logger()
 
 
 def _begin_anew() -> None:
-    """In a forked child, which has one thread."""
-    global _teller  # noqa: PLW0603 - the former one's thread is the parent's
+    """The child has only one thread."""
+    global _teller  # noqa: PLW0603 - the old worker's thread stayed in the parent
     _teller = _Worker()
     _silent.clear()
 
 
 def _ask_ahead() -> None:
-    """A fork holds the lock of `logging`, which takes it for what it was never asked before; and the child's first
-    hooks may call the group meanwhile.
+    """Fills the level cache of `logging`. A cache miss takes its lock, which is held across a fork, and the child's
+    first hooks may call the group before it is released.
     """
     for level in (DEBUG, INFO, WARNING, ERROR):
         logger.hears(level)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the client asks of the system, as it was when this was imported.
+"""The client's access to the operating system (clocks, threads, poll, descriptors), bound at import time.
 
-Tests and libraries put functions of their own in the place of the standard library's: clocks that stand still, a sleep
-that returns at once, files that are none. Whoever keeps a lease alive must not notice. The tools for it go through the
-names of all modules and replace what they know, so none of these is the very function.
+Tests and libraries patch the standard library: frozen clocks, a sleep that returns at once, fake file systems. The
+thread that keeps a lease alive must not be affected. Such tools search all modules for the functions that they know, so
+each is wrapped in a `partial` here.
 
-Sockets are not among them: who takes those away wants no network.
+Sockets are not protected: a program that patches those wants no network.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import time
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.platforms import POLLIN, POLLNVAL, POLLOUT, SLEEPLESS_CLOCK, duplicate
 
-TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
+TYPE_CHECKING = False  # type checkers know this name; `typing` is slower than all other imports here
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, Final
@@ -57,11 +57,11 @@ _read: Final = functools.partial(os.read)
 _write: Final = functools.partial(os.write)
 
 HIGH: Final = 512
-"""Where our descriptors stand, if the process may have so many: its own files get the lowest free numbers."""
+"""Our descriptors start here, if the limit allows: the program's own files get the lowest free numbers."""
 
 
 def raised(number: int) -> int:
-    """The same file under a high number, and the given one closed; or the given one, where there is no other."""
+    """Moves a descriptor to a number from `HIGH` on. Returns the new number, or the old one if that fails."""
     try:
         high = duplicate(number, HIGH)
     except OSError:
@@ -71,7 +71,7 @@ def raised(number: int) -> int:
 
 
 class _Poll:
-    """`select.poll` by way of `select.select`: Windows has no other, and eventlet takes the former away."""
+    """`select.poll` on top of `select.select`: Windows has no poll, and eventlet removes it."""
 
     def __init__(self) -> None:
         self._files: dict[int, int] = {}
@@ -84,11 +84,11 @@ class _Poll:
             [file for file, events in self._files.items() if events & kind] for kind in (POLLIN, POLLOUT)
         )
         try:
-            # Windows tells of a connect that has failed in the third list.
+            # Windows reports a failed connect in the third list.
             readable, writable, failed = select.select(
                 reading, writing, writing, None if timeout_ms is None else timeout_ms / 1000
             )
-        except (OSError, ValueError):  # one of them was closed, and whoever uses it finds out
+        except (OSError, ValueError):  # a descriptor was closed, which its user will find out
             return [(file, POLLNVAL) for file in self._files]
         ready = dict.fromkeys(readable, POLLIN)
         for file in (*writable, *failed):
@@ -100,11 +100,11 @@ poll: Final[Callable[[], Any]] = functools.partial(getattr(select, "poll", _Poll
 
 
 def check_threads() -> None:
-    """Before a thread of ours is started.
+    """Call this before starting a thread.
 
     Raises:
-        GroupUnreachable: it would be none. Half of this package had the system's threads and locks when it was
-            imported, and would wait with them for something that runs only while nobody waits.
+        GroupUnreachable: threads were replaced by green ones after the import. The native locks that this package has
+            bound would block the very thread that they wait for.
 
     """
     if _thread.start_new_thread is not _start_new_thread:
@@ -115,8 +115,8 @@ def check_threads() -> None:
 
 
 def run_beside(work: Callable[..., object], *arguments: object) -> None:
-    """In a thread of its own; in this one when the interpreter ends, since it starts no more then, and nobody waits for
-    this thread but itself.
+    """Runs `work` in a new thread. At interpreter shutdown no thread can be started, so it runs in this one, which no
+    other waits for then.
 
     Raises:
         RuntimeError: there are too many threads.
@@ -129,21 +129,20 @@ def run_beside(work: Callable[..., object], *arguments: object) -> None:
 
 
 ROOM: Final = 14
-"""Calls inside each other: more than a caller that reads for itself needs, from its own down to the codec's."""
+"""Stack frames: more than a caller needs to read its own answer, down to the codec."""
 
 
 def check_room(levels: int = ROOM) -> None:
-    """Raises RecursionError where a call that is made from here might. Whoever waits for the service thread gets by
-    with less than a caller that reads for itself, as the release may have to: a recursion must not take what it cannot
-    give back.
+    """Raises RecursionError if fewer than `levels` frames are left. Waiting for the service thread takes fewer frames
+    than reading one's own answer, as the release may have to. A deep recursion must not acquire what it cannot release.
     """
     if levels:
         check_room(levels - 1)
 
 
 class Descriptor:
-    """A number of ours, for as long as it is: a program may close all descriptors that it does not know, as daemons do,
-    and its next files get their numbers. What is another file by now is never read, written or closed.
+    """A file descriptor that notices when the program has closed it. Daemons close all descriptors that they do not
+    know, and their next files reuse the numbers. Such a file is never read, written or closed by us.
     """
 
     __slots__ = ("_file", "number")
@@ -153,11 +152,11 @@ class Descriptor:
         self._file = _file_of(number)
 
     def is_ours(self) -> bool:
-        """Whether the number still means what it meant."""
+        """Whether the number still refers to the same file."""
         return self._file is not None and _file_of(self.number) == self._file
 
     def close(self) -> None:
-        """Closes it, unless somebody else has."""
+        """Closes it, unless the program already has."""
         if self.is_ours():
             _close(self.number)
         self._file = None
@@ -172,7 +171,7 @@ def _file_of(number: int) -> tuple[int, int] | None:
 
 
 class Pipe:
-    """One that does not block.
+    """A non-blocking pipe.
 
     Raises:
         OSError: the process has no descriptor left.
@@ -185,15 +184,15 @@ class Pipe:
         os.set_blocking(self._writing.number, False)
 
     def fileno(self) -> int:
-        """Of the end that is read."""
+        """The read end."""
         return self.reading.number
 
     def is_ours(self) -> bool:
-        """Whether both ends still are. (To write where nobody reads would end a program that minds broken pipes.)"""
+        """Whether both ends are. Writing without a reader would kill a program that leaves SIGPIPE at its default."""
         return self._writing.is_ours() and self.reading.is_ours()
 
     def write(self) -> bool:
-        """One byte, or none where it is full. False: it is gone."""
+        """Writes one byte, unless the pipe is full. False: the program has closed it."""
         if not self.is_ours():
             return False
         with contextlib.suppress(BlockingIOError):
@@ -201,7 +200,7 @@ class Pipe:
         return True
 
     def drain(self) -> bool:
-        """Takes out what is in it. False: it is gone."""
+        """Empties the pipe. False: the program has closed it."""
         if not self.is_ours():
             return False
         with contextlib.suppress(BlockingIOError):
@@ -209,6 +208,5 @@ class Pipe:
         return True
 
     def close(self) -> None:
-        """Both ends."""
         self.reading.close()
         self._writing.close()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program that uses the embedded group locks a file in that group's folder for as long as it runs.
+"""The file lock by which a program shows the embedded group that it is still running.
 
-A replica that starts finds the sessions of its last life. Their processes may have been in another container, or have
-run before the machine was booted, so their numbers say nothing. A file that is there and not locked does.
+A restarted replica finds the sessions of its previous run. Their processes may have run in another container, or before
+a reboot, so their pids prove nothing. A file that exists and is not locked proves that its process is gone.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _locked: Final[list[Descriptor]] = []
 
 
 def present_nonce() -> bytes:
-    """A fresh nonce, and the file that it names is locked. Where that cannot be, there is no such file."""
+    """Returns a fresh nonce, and locks the file named after it. If that fails, there is no such file."""
     nonce = fresh_nonce()
     if not any(descriptor.is_ours() for descriptor in _locked):
         with contextlib.suppress(OSError, GroupUnreachable):  # replicas of version 0.1.0 make no such folder

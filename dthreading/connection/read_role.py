@@ -17,33 +17,37 @@ __all__ = ["ReadRole"]
 
 
 class ReadRole:
-    """The right to read from one connection. Made in the service thread, which has it."""
+    """The right to read from one connection; `reader` decides who has it. The service thread creates it, and has it
+    first.
+    """
 
     __slots__ = ("awaited", "idle", "is_mine", "lock", "ours", "reader", "turns")
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        """Never taken twice by one thread. An RLock since it knows its owner: a call inside another's turn asks it."""
+        """Never acquired twice by one thread. It is an RLock because that knows its owner, which a nested call
+        needs.
+        """
         self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as Condition
-        """Whether the calling thread has it, in a call that this one is inside of."""
+        """Whether the calling thread has the role, in an outer call."""
         self.lock.acquire()
         self.ours = True
         """The service thread has it."""
         self.awaited = False
-        """A coroutine has called since the last answer, and those never read for themselves."""
+        """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
         self.reader: PendingCall | None = None
-        """Whose caller has it."""
+        """The call whose caller has it."""
         self.turns = 0
-        """Counts callers' turns, so that one who looks sees whether there is progress."""
+        """Counts how often callers have taken it, so that the service thread can detect progress."""
         self.idle: deque[select.poll] = deque()
-        """For callers to sleep in; each is taken out for that, since a call may be made inside the sleep of another."""
+        """Spare poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""
 
     def take(self) -> bool:
-        """The service thread takes it; False: a caller has it."""
+        """Takes the role for the service thread. False: a caller has it."""
         self.ours = self.ours or self.lock.acquire(blocking=False)
         return self.ours
 
     def leave(self) -> None:
-        """The service thread leaves it to callers."""
+        """Releases the service thread's role to callers."""
         self.ours = False
         self.lock.release()

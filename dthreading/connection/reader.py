@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides which thread reads from a connection: a lone caller, or the service thread.
 
-The service thread has it first, and always when nobody calls. When calls come one at a time it leaves the role to the
-callers, and lingers: a caller that has sent its call takes the role, sleeps in poll, reads its own answer, and leaves.
-So an answer wakes one thread and not two, which is most of what a call costs. What a caller reads besides, it decodes
-no further: it leaves the frames to the service thread, which alone steps the session.
+The service thread has the read role at first, and whenever nobody calls. When calls come one at a time it leaves the
+role to the callers: a caller sends its call, takes the role, sleeps in poll, reads its own answer, and releases the
+role. So an answer wakes one thread instead of two, and wake-ups are most of a call's cost. Any other frames that a
+caller reads are left to the service thread, which alone steps the session.
 
-The service thread takes the role back when a caller leaves while answers are on their way to others (it is woken for
-that), when a caller has waited for long, and when no caller has read for `LINGER_S`. It looks that often, so a word
-that got lost between callers costs that much and nothing else.
+The service thread takes the role back when a caller leaves while others expect answers (it is woken for that), when a
+caller has waited for long, and when no caller has read for `LINGER_S`. It checks that often, so a missed wake-up costs
+only that delay.
 
-An exception may strike a caller at any step (Ctrl-C), and a call may be made inside any step of another one of the same
-thread (a signal handler, `__del__`). Whoever is struck between taking bytes from the socket and the end of what is done
-with them gives the whole connection up, as it is with writes: everything unanswered is said again on the next one.
+An exception (Ctrl-C) may be raised in a caller at any step, and a call may be nested in any step of another (a signal
+handler, `__del__`). If that happens between receiving bytes and handling them, the connection is dropped, as it is with
+writes, and unanswered calls are resent on the next one.
 """
 
 from __future__ import annotations
@@ -34,23 +34,25 @@ if TYPE_CHECKING:
 __all__ = ["LINGER_S", "Reader", "give_up", "read_own", "step_aside", "tell"]
 
 LINGER_S: Final = 0.05
-"""How long the service thread leaves an idle connection to callers: a call within that long of the last is cheap, and
-one wake-up more is paid after the last. Also how late it is heard, after a burst of calls, that the connection ended.
+"""How long the service thread leaves an idle connection to callers. A call within this time of the last is cheap, and
+the last costs one extra wake-up. It is also how late a closed connection is noticed after a burst of calls.
 """
 
 READ_S: Final = 0.05
-"""How long one call is waited for with the role. Who waits for longer would be woken for keepalives and others' answers
-only: that is what the service thread is for."""
+"""How long a caller waits with the role. After that it would mostly be woken for keepalives and others' answers, which
+is the service thread's job.
+"""
 
 CROWD_S: Final = 0.05
-"""How long the service thread keeps the role after callers were in each other's way, since to hand it over costs more.
-Doubled each time that it was soon so again."""
+"""How long the service thread keeps the role after callers have contended for it, since handing it around costs more.
+Doubled whenever contention returns soon.
+"""
 
 CROWD_S_MAX: Final = 1.0
-"""The most of that: a crowd may have gone for good."""
+"""The limit of that: contention may be over for good."""
 
 STUCK_S: Final = 1.0
-"""After this a caller that has the role will not come back to it: the connection is given up. See `dialer`."""
+"""A caller that keeps the role this long is stuck, and the connection is dropped. See `link.STUCK_S`."""
 
 
 # --- a calling thread -----------------------------------------------------------------------------------------------
@@ -59,17 +61,17 @@ STUCK_S: Final = 1.0
 def read_own(
     link: Link, call: PendingCall, clock: Callable[[], float], wake: Callable[[], None], most_s: float
 ) -> bool:
-    """Reads until there is news of `call`, or for `most_s` seconds (-1: for ever), or as long as one caller may.
+    """Reads until `call` is settled or parked, for `READ_S` at most in total.
 
     Args:
         link: the connection in use.
-        call: whose caller this is.
-        clock: seconds.
+        call: the caller's own call.
+        clock: returns seconds.
         wake: wakes the service thread.
-        most_s: how long this may take.
+        most_s: a further limit in seconds; -1: none.
 
     Returns:
-        False: nothing was read, since another thread has the role or this call has had its time.
+        False if nothing was read: another thread has the role, or this call has used up its time.
 
     """
     role = link.role
@@ -77,7 +79,7 @@ def read_own(
         return False
     if role.is_mine():
         step_aside(link, wake)
-    if not call.sent:  # The service thread alone settles it, and would find nobody at the lock.
+    if not call.sent:  # only the service thread can settle it, and it signals through the lock
         return False
     now = clock()
     until = call.read_until
@@ -88,7 +90,7 @@ def read_own(
     left = until - now
     if left <= 0:
         return False
-    # From here on an interrupt makes `give_up` end the connection, unless `_leave` has put everything in order.
+    # From here until `_leave` is done, an interrupt makes `give_up` drop the connection.
     call.reading = link
     if not role.lock.acquire(False):
         call.reading = None
@@ -119,8 +121,9 @@ def _read(
             return
         poll = new_poll()
         poll.register(descriptor, POLLIN)
-    # An answer that came just before this turn has been read by whoever had the role. It is here, or in the service
-    # thread's hands: then the lock is where to wait. (In this order: the frames are taken, then what they say is done.)
+    # The previous reader may have received this call's answer. Then it is in the inbox, or the service thread is
+    # handling it, and the caller must wait at its lock. (Check in this order: frames leave the inbox before they are
+    # handled.)
     if link.inbox or link.catching_up:
         call.read_until = -1.0
     while not call.settled and call.parked_at is parked_at and link.broken is None:
@@ -147,7 +150,7 @@ def _take(link: Link, call: PendingCall, clock: Callable[[], float]) -> None:
         try:
             message: Message | None = decode_undisturbed(body)
         except ProtocolError:
-            message = None  # The service thread will meet it, too, and knows what to do.
+            message = None  # the service thread gets the same error, and handles it
         if type(message) is Reply:
             if session.answered(call, message, clock()):
                 continue
@@ -155,16 +158,16 @@ def _take(link: Link, call: PendingCall, clock: Callable[[], float]) -> None:
                 call.call_slot.index,
                 call.number,
             ):
-                # Its own, and not to be taken here: the service thread will, and comes to the lock then.
+                # Its own answer, which the service thread has to handle: wait at the lock.
                 call.read_until = -1.0
         link.inbox.append(body)
 
 
 def _leave(link: Link, call: PendingCall) -> None:
-    """Nothing but the end of the connection may keep the role from others."""
+    """Releases the role; or, if a read was interrupted, marks the connection as broken too."""
     role = link.role
     cut_short = call.taking
-    call.taking = True  # first: from here on a call inside of this one does not touch the role
+    call.taking = True  # first: from here on a nested call does not touch the role
     if role.is_mine():
         if cut_short:
             link.broken = link.broken or "reading was cut short"
@@ -175,7 +178,9 @@ def _leave(link: Link, call: PendingCall) -> None:
 
 
 def step_aside(link: Link, wake: Callable[[], None]) -> None:
-    """The calling thread is about to wait. If it reads, in a call that the present one is inside of, others shall."""
+    """Releases the role if the calling thread has it in an outer call, which cannot continue until this one is done.
+    That is safe only while the outer call is in or near its poll; otherwise the connection is marked as broken.
+    """
     if link.role.is_mine():
         pry(link)
         wake()
@@ -195,7 +200,7 @@ def pry(link: Link) -> None:
 
 
 def give_up(call: PendingCall) -> bool:
-    """The caller was interrupted and waits no more. True: that was in its turn, so the connection is given up."""
+    """Cleans up after an interrupted caller. True: it was reading, so the connection is marked as broken."""
     link: Link | None = call.reading
     if link is None:
         return False
@@ -219,7 +224,7 @@ def tell(news: list[PendingCall], refused: Callable[[PendingCall], None]) -> Non
 
 
 class Reader:
-    """Decides for the service thread whether it reads."""
+    """Decides whether the service thread reads, or leaves that to callers."""
 
     def __init__(self) -> None:
         self._answered_at = float("-inf")
@@ -227,10 +232,10 @@ class Reader:
         self._crowd_s = CROWD_S
         self._turns = 0
         self._since = float("-inf")
-        """When callers' turns were last seen to go on."""
+        """When callers were last seen to make progress."""
 
     def reads(self, link: Link, session: ClientSession | None, now: float) -> bool:
-        """Whether the service thread is to read now. If not, it looks again at `look_at`."""
+        """Whether the service thread reads now. If not, it checks again at `look_at`."""
         role = link.role
         if role.ours:
             return True
@@ -238,7 +243,7 @@ class Reader:
         if role.turns != self._turns:
             self._turns, self._since = role.turns, now
         if (waiting or now < self._crowded_until or now - self._since >= LINGER_S) and role.take():
-            link.hurry()  # what a caller has left for its next call to take along, which has not come
+            link.hurry()  # a caller may have left data for a next call that never came
             if waiting > 1:
                 self.crowd(now)
             return True
@@ -247,20 +252,20 @@ class Reader:
         return False
 
     def crowd(self, now: float) -> None:
-        """Callers are in each other's way: one has read what others wait for, or leaves several waiting."""
+        """Notes contention: a caller has read others' answers, or has left while several are waiting."""
         if now >= self._crowded_until:
             soon = now - self._crowded_until < self._crowd_s
             self._crowd_s = min(2 * self._crowd_s, CROWD_S_MAX) if soon else CROWD_S
             self._crowded_until = now + self._crowd_s
 
     def look_at(self, now: float) -> float:
-        """When to look whether somebody reads."""
+        """When to check again whether a caller is reading."""
         due = self._since + LINGER_S
         return due if due > now else now + LINGER_S
 
     def answered(self, link: Link, session: ClientSession, now: float) -> None:
-        """The service thread has read answers, and those who wait for them do not know it yet. If calls come one at a
-        time, the next caller reads for itself.
+        """Called after the service thread has read answers, before it wakes their callers. If calls come one at a time,
+        it leaves the role to the next caller.
         """
         role = link.role
         lively = now - self._answered_at < LINGER_S
@@ -272,6 +277,6 @@ class Reader:
             return
         role.leave()
         if session.in_flight():
-            role.take()  # for a caller that has come in between and found us reading; or another one reads for it
+            role.take()  # a caller came in between and saw us reading; if this fails, another caller reads
         else:
             self._turns, self._since = role.turns, now

@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From what `servers` says to addresses that a socket takes: host:port, unix:/path, or a DNS name for the whole group.
+"""Resolves an entry of `servers` to socket addresses: host:port, unix:/path, or a DNS name for the whole group.
 
 The only place that looks names up. A group's name stands for the targets of its SRV records, or else for a host. A
-host's addresses are those of the system's files, else of the name servers that the settings name, else what the system
-finds.
+host's addresses come from /etc/hosts, else from the configured name servers, else from getaddrinfo.
 
-It blocks, so no thread that others wait for calls it. Names are looked up anew on each round of connecting: an address
-that has moved must not be remembered for ever.
+It blocks, so no thread that others wait for calls it. Nothing is cached, since addresses move.
 """
 
 import socket
@@ -28,7 +26,7 @@ __all__ = ["LOOPBACK", "Endpoint", "each", "endpoints", "numeric"]
 LOOPBACK: Final = ("127.0.0.1", "::1")
 
 DEFAULT_PORT: Final = 7450
-"""Where replicas listen if nobody says otherwise."""
+"""The port of a group's name that has no SRV records."""
 
 HOSTS: Final = "/etc/hosts"
 
@@ -43,24 +41,22 @@ class Endpoint(NamedTuple):
     family: int
     address: SocketAddress
     sealed: bool = False
-    """Whether it is encrypted on this machine, too: something passes it on (a forwarded port), or a certificate is
-    asked for.
-    """
+    """Whether to use TLS even on loopback: the port is forwarded, or a certificate is required."""
     host: str = ""
-    """The name or address that was meant, which a certificate has to name."""
+    """The name or address that the server's certificate must have."""
     lives_s: float = 0.0
-    """How long it is that of a group's name, as a name server says; 0: none does."""
+    """The TTL of the SRV record that it was found by; 0: none."""
     target: str = ""
     """`host:port` of the SRV record that it was found by."""
 
     @property
     def guarded(self) -> bool:
-        """Whether the handshake needs the secret: a Unix socket's folder has let in nobody but its user."""
+        """Whether the handshake needs the secret. A Unix socket is protected by its folder instead."""
         return self.family != AF_UNIX
 
     @property
     def encrypted(self) -> bool:
-        """Whether TLS is spoken there."""
+        """Whether the connection uses TLS."""
         return self.guarded and (self.sealed or not is_loopback(self.address[0]))
 
 
@@ -85,7 +81,7 @@ def endpoints(server: str) -> list[Endpoint]:
     """All endpoints that `server` stands for, in the order to try them. May block for seconds.
 
     Raises:
-        GroupUnreachable: the name means nothing, or nobody could be asked.
+        GroupUnreachable: the name does not resolve, or no name server answers.
 
     """
     known = numeric(server)
@@ -98,12 +94,12 @@ def endpoints(server: str) -> list[Endpoint]:
 
 
 def each(servers: Iterable[str]) -> Iterator[str]:
-    """The replicas one by one, to be asked each for itself: a group's name stands for several. May block."""
+    """Expands each group's name to its replicas, so that each can be asked by itself. May block."""
     for server in servers:
         try:
             found = [] if ":" in server else _of_group(server)
         except GroupUnreachable:
-            found = []  # whoever asks it hears why
+            found = []  # connecting to it reports the reason
         # The target of an SRV record is one replica, however many addresses it has, and its certificate names it.
         yield from dict.fromkeys(endpoint.target or endpoint.name for endpoint in found) or [server]
 
@@ -126,7 +122,7 @@ def _of_group(domain: str) -> list[Endpoint]:
     for host, port, lives_s in services:
         try:
             known = _of_host(host, port, asked) if host != "." else []
-        except GroupUnreachable as error:  # the records of a machine that is gone go last, and not together
+        except GroupUnreachable as error:  # the records of a removed machine linger, and expire one by one
             trouble = error
         else:
             found += [endpoint._replace(lives_s=lives_s, target=f"{host}:{port}") for endpoint in known]
@@ -136,10 +132,10 @@ def _of_group(domain: str) -> list[Endpoint]:
 
 
 def _of_host(host: str, port: int, asked: "NameServers | None") -> list[Endpoint]:
-    """`asked`: who is asked before the system is."""
+    """`asked`: the name servers to try before getaddrinfo."""
     bare = host.removesuffix(".")
     if is_numeric(bare) or bare == "localhost" or _is_listed(bare):
-        places = [bare]  # the system's files know no final dot, and with one its search list is left out
+        places = [bare]  # no final dot: /etc/hosts would not match it, and it disables the search list
     else:
         places = (asked.addresses(host) if asked else []) or [host]
     return [endpoint._replace(host=bare) for place in places for endpoint in _ask_system(place, port)]
@@ -153,7 +149,7 @@ def _ask_system(host: str, port: int) -> list[Endpoint]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        if host == "localhost":  # a container without /etc/hosts: the name means this machine all the same
+        if host == "localhost":  # a container without /etc/hosts
             return [endpoint for address in LOOPBACK for endpoint in _ask_system(address, port)]
         why = error.strerror or error if isinstance(error, OSError) else "a part of the name is empty or too long"
         raise GroupUnreachable(f"no address for the server {host}:{port}: {why}") from None
@@ -168,7 +164,7 @@ def _name_servers() -> "NameServers | None":
     """None: dnspython is not installed."""
     try:
         with loading():
-            from dthreading.connection.name_servers import NameServers  # noqa: PLC0415 - 150 ms that few need
+            from dthreading.connection.name_servers import NameServers  # noqa: PLC0415 - takes 150 ms, and few need it
     except ImportError:
         return None
     return NameServers(config.current().nameservers)

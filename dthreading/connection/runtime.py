@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process: its one client, made on first use; what happens at fork and at exit.
+"""The process's one client, created on first use, and what happens to it at fork and at exit.
 
 Importing this opens nothing and starts nothing.
 """
@@ -24,7 +24,7 @@ __all__ = ["TIMEOUT_MAX", "Client", "client", "drop", "forking_thread", "has_gro
 
 _CLIENT: Final = "client"
 _clients: Final[dict[str, Client]] = {}
-"""The one client of this process, in a dictionary since `setdefault` is atomic: a signal handler may be the second."""
+"""The client of this process. A dict, since `setdefault` is atomic: a signal handler may race to create it."""
 
 
 def client() -> Client:
@@ -40,37 +40,37 @@ def client() -> Client:
     util = sys.modules.get("multiprocessing.util")
     if util is not None:
         _hook_multiprocessing(made)
-        # A child that gets a proxy as an argument has a client before multiprocessing forgets all finalizers, which it
-        # takes for its parent's, and then runs these.
+        # A child that gets a proxy as an argument creates its client before multiprocessing clears the finalizers
+        # inherited from the parent. So register again after that.
         util.register_after_fork(made, _hook_multiprocessing)
     return made
 
 
 def drop(target: Target, pin: Callable[[], object] | None = None) -> None:
-    """A proxy of `target` is gone: `Client.detach`, where there is a client. For finalizers."""
+    """Calls `Client.detach` if there is a client. For the finalizers of proxies."""
     present = _clients.get(_CLIENT)
     if present is not None:
         present.detach(target, pin)
 
 
 def has_group() -> bool:
-    """Whether this process has met it."""
+    """Whether this process has a session with its group."""
     present = _clients.get(_CLIENT)
     return present is not None and present.session != 0
 
 
 _getpid: Final = os.getpid
 _first_thread: Final = [(_getpid(), 0)]
-"""This process, and which of its parent's threads has forked it."""
+"""This process's pid, and the token of the parent's thread that forked it."""
 
 
 def forking_thread() -> int:
-    """In a forked child: the number that its first thread had in the parent."""
+    """In a forked child: the token that its first thread had in the parent."""
     return _first_thread[0][1]
 
 
 last_words: Final[list[Callable[[], object]]] = []
-"""Called at the end of the process, while it still has its session."""
+"""Called at exit, while the process still has its session."""
 
 
 def _at_exit() -> None:
@@ -82,12 +82,12 @@ def _at_exit() -> None:
 
 
 def _hook_multiprocessing(_: Client) -> None:
-    """Children that `multiprocessing` has forked end without `atexit`, but run these."""
+    """Children of `multiprocessing` exit without `atexit`, but run its finalizers."""
     sys.modules["multiprocessing.util"].Finalize(None, _at_exit, exitpriority=-100)
 
 
 def _after_fork_in_child() -> None:
-    """Once in each child, by whoever comes first: hooks that were there before ours may use a lock of ours."""
+    """Runs once in each child. `client` calls it too: fork hooks registered before ours may use our locks."""
     if _first_thread[0][0] != _getpid():
         parents = dict(_clients)
         _clients.clear()

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A `Link` whose bytes are encrypted: what leaves the outbox is sealed, and what comes is opened before it is a frame.
+"""A `Link` with TLS: frames are encrypted as they leave the outbox, and received bytes are decrypted before framing.
 
-Two threads may not use one TLS object, and one reads while another writes. So a lock guards that object, and nothing
-else: never the socket. It is an RLock, since a signal handler may make a call in the middle of another one's, and
-nobody waits for it longer than for any thread that does not come back.
+One thread may read while another writes, but a TLS object is not thread-safe. So a lock guards that object, and never
+the socket. It is an RLock, since a signal handler may make a call inside another, and it is acquired with a timeout,
+since its holder may be stuck.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ STUCK_S: Final = 1.0
 
 
 class _Decrypter(FrameDecoder):
-    """Opens what came, and takes the frames out."""
+    """Decrypts received bytes, and splits them into frames."""
 
     def __init__(self, opened: Callable[[bytes | bytearray | memoryview], bytes], body_bytes_max: int) -> None:
         super().__init__(body_bytes_max)
@@ -48,12 +48,10 @@ class _Decrypter(FrameDecoder):
 
 
 class SecureLink(Link):
-    """See above; as `Link` to whoever uses it."""
-
     encrypted = True
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
-        self._channel = tls_channel.dial(identity, endpoint.host)  # first: its files may be missing
+        self._channel = tls_channel.dial(identity, endpoint.host)  # first: its certificate files may be missing
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
         self._decoder = _Decrypter(self._open, HANDSHAKE_FRAME_BYTES_MAX)
@@ -81,11 +79,11 @@ class SecureLink(Link):
         finally:
             self._lock.release()
 
-    # --- the service thread, which is alone here until the handshake is over
+    # --- the service thread, which is the only user until the handshake is done
 
     def _connected(self) -> None:
         self._look_at_peer()
-        with contextlib.suppress(OSError):  # it has ended again
+        with contextlib.suppress(OSError):  # the connection has already ended
             self.watched = dead_peers.watch(self.socket)
         self._channel.decrypt(b"")
         self._go_on()
@@ -104,7 +102,7 @@ class SecureLink(Link):
         return messages
 
     def _go_on(self) -> None:
-        """With the handshake of TLS, and then with ours."""
+        """Continues the TLS handshake, and starts ours when that is done."""
         self.unsent += self._channel.leaving()
         self._write_on()
         if self._channel.established:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which replica to dial next, and when. Reads no clock, knows no socket: names of servers in, names out.
+"""Which replica to dial next, and when: round robin with backoff. Reads no clock and does no I/O.
 
-The leader is preferred, since any other replica has to pass everything on to it; but any replica will do, and one that
-could not be reached is left alone for a while even if everybody calls it the leader.
+The leader is preferred, since other replicas have to forward everything to it. But any replica will do, and one that
+could not be reached is avoided for a while, even if it is said to lead.
 """
 
 from __future__ import annotations
@@ -15,17 +15,18 @@ if TYPE_CHECKING:
 __all__ = ["Route"]
 
 DELAY_FIRST_S: Final = 0.02
-"""After a first full round without success; doubled for each further one."""
+"""The pause after the first full round without success; doubled for each further round."""
 
 DELAY_MAX_S: Final = 0.5
 """The longest pause between two rounds: how much a client may lag behind a group that has come back."""
 
 AVOID_S: Final = 3.0
-"""How long a server that failed is not dialed while there are others, and not taken for the leader, whoever says so: to
-find out that a host is cut off takes as long as to elect another leader."""
+"""How long a failed server is skipped while there are others, even if it is said to lead: detecting that a host is cut
+off takes as long as electing another leader.
+"""
 
 SERVERS_MAX: Final = 64
-"""Servers kept in mind, those that replicas told us of included: no group is nearly as large."""
+"""The most servers that are remembered, including those learned from replicas. No group is nearly as large."""
 
 
 class Route:
@@ -33,7 +34,7 @@ class Route:
 
     Args:
         servers: as configured, in the order to try.
-        luck: numbers in [0, 1), which spread the clients of a group that comes back over time.
+        luck: returns numbers in [0, 1), which spread out the clients' reconnects.
 
     """
 
@@ -46,27 +47,27 @@ class Route:
         self._leader = ""
         self._at = 0
         self._tried = 0
-        """Dialed since the last success."""
+        """Servers dialed since the last success."""
         self._failed: dict[str, float] = {}
         self._refusing: set[str] = set()
-        """Those that would not have us the last time that they were dialed."""
+        """Servers that rejected us the last time they were dialed."""
         self._away: set[str] = set()
-        """Those that have failed without refusing us: whoever refuses us there later may be somebody else."""
+        """Servers that were unreachable. A later rejection at that address may come from another program."""
         self.dial_at = 0.0
 
     @property
     def begins(self) -> bool:
-        """Whether nobody was dialed since the last connection."""
+        """Whether no server was dialed since the last connection."""
         return self._tried == 0
 
     @property
     def at_first(self) -> bool:
-        """Whether one was."""
+        """Whether exactly one was."""
         return self._tried == 1
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Of the group, as a replica has told them last."""
+        """The members of the group, as last reported by a replica."""
         return self._told
 
     def next(self, now: float) -> str:
@@ -90,7 +91,7 @@ class Route:
         return server
 
     def failed(self, server: str, now: float) -> None:
-        """It could not be reached, or does not serve: on to the next, after a pause when all have been tried."""
+        """Notes a failed attempt, and schedules the next: at once, or after a pause if all servers were tried."""
         self._failed[server] = now
         if server not in self._refusing:
             self._away.add(server)
@@ -104,12 +105,12 @@ class Route:
         self.dial_at = now + pause * (0.5 + self._luck() / 2)
 
     def refused(self, server: str, *, by_group: bool) -> bool:
-        """It will not have us. True: nor will anybody else, as far as is known, so there is nothing to wait for.
+        """Notes a rejection. True: no other server is likely to accept us, so waiting is pointless.
 
         Args:
             server: the one that was dialed.
-            by_group: the group says so, and its other replicas will say the same. If not, a stranger has the address,
-                and the replicas that could not be reached may be back in a moment, if they make a quorum.
+            by_group: the rejection is the group's, and its other replicas will repeat it. If not, another program has
+                the address, and the unreachable replicas may be back soon, provided that they make a quorum.
 
         """
         self._refusing.add(server)
@@ -117,11 +118,11 @@ class Route:
         return refusing == count or (self._tried >= count and (by_group or 2 * refusing > count))
 
     def was_away(self, server: str) -> bool:
-        """Whether there was a time since the last connection when nobody served there, and nobody refused us."""
+        """Whether the server was unreachable at some time since the last connection."""
         return server in self._away
 
     def succeeded(self, server: str) -> None:
-        """The group has taken our session up there."""
+        """The group has accepted our session at that server."""
         self._tried = 0
         self._refusing.clear()
         self._away.clear()
@@ -133,13 +134,13 @@ class Route:
         self.dial_at = now
 
     def told(self, servers: Sequence[str]) -> None:
-        """The members of the group, as a replica has them now: tried after the others."""
+        """Sets the members as a replica reports them. They are tried last."""
         self._told = tuple(servers)
         self._list()
 
     def found(self, servers: Sequence[str]) -> None:
-        """The same, as a name server has them: tried next when there are new ones among them, since whoever was told of
-        members long ago may know nobody who is left.
+        """Sets the members as DNS reports them. If some are new they are tried next, since all members that were known
+        before may be gone.
         """
         if not set(self._servers).issuperset(servers):
             self._at = len(self._configured)
@@ -150,11 +151,11 @@ class Route:
         self._servers = list(dict.fromkeys((*self._configured, *self._found, *self._told)))[:SERVERS_MAX]
 
     def leads(self, server: str) -> None:
-        """A replica says who leads; "" when it does not know."""
+        """Sets the leader as a replica reports it; "" if it does not know."""
         self._leader = server
 
     def should_move(self, server: str, address: str, now: float) -> bool:
-        """Whether whoever is connected to `server`, which has this `address`, had better go to the leader."""
+        """Whether a client connected to `server`, at `address`, should reconnect to the leader."""
         return bool(self._leader) and self._leader not in {server, address} and self._usable(self._leader, now)
 
     def _usable(self, server: str, now: float) -> bool:

@@ -1,12 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the thread behind a client does: it reconnects, keeps the lease alive, decides that it is lost, and reads where
-no calling thread does (see `reader`). One per process; `service_thread` has the thread itself.
+"""The client's service thread: it reconnects, keeps the lease alive, detects its loss, and reads when no caller does.
 
-Everything that is said to it comes through containers whose single operations are atomic in C, and a wake-up;
-everything it says goes out through a `Link`, and to a waiter by the release of that waiter's raw lock. It sleeps until
-the next deadline: an idle client wakes for its keepalives only, and once a second where the group is on other machines,
-to see whether those are there. All that decides is in `session`, `server_rotation` and
-`reader`.
+Other threads reach it through containers with atomic operations, and a wake-up. It writes to a `Link`, and wakes a
+caller by releasing that caller's lock. It sleeps until the next deadline: an idle client wakes only for keepalives, and
+once a second to check on a replica on another machine. The decisions are in `session`, `dialer` and `reader`.
 """
 
 from __future__ import annotations
@@ -41,23 +38,23 @@ if TYPE_CHECKING:
 __all__ = ["Service"]
 
 ASIDE_PER_LEASE: Final = 8
-"""How often in a lease to look after another service in this thread: three times for each of its keepalives."""
+"""How often per lease to take a turn of an inner client: three times for each of its keepalives."""
 
 STOP_S: Final = 2.0
-"""How long to wait for the service thread's end. It never blocks, so this is for a machine that is out of breath."""
+"""How long to wait for the service thread to exit. It never blocks, so this is for an overloaded machine."""
 
 DOUBT_S: Final = 0.005
-"""How often a caller looks whether the group has said what became of a session that has stood still."""
+"""How often a caller checks whether a lease is still in doubt."""
 
 CONFIRM_S: Final = 0.001
-"""How often a process that ends looks whether its last releases are in the log."""
+"""How often an exiting process checks whether its last releases are in the log."""
 
 WATCHED_DOUBT_S: Final = 0.2
-"""The most that `on_lost` is put off for that word: whoever sets it wants the work to stop when the lock is gone."""
+"""How long a lease may be in doubt if `on_lost` is set: its user wants work to stop when the lock is gone."""
 
 
 def _luck() -> float:
-    """From 0 to 1. (`random` would be a millisecond of every import, for this alone.)"""
+    """A random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
     return int.from_bytes(os.urandom(4), "big") / 2**32
 
 
@@ -65,18 +62,18 @@ class Service(Served):
     """One client's connection to its group, and the thread that serves it once `start` was called.
 
     Args:
-        settings: where the group is, and the lease to ask for.
-        label: says to people who this is.
-        clock: seconds; the one that counts what it has to count (see `runtime`).
+        settings: the servers, and the lease to request.
+        label: identifies this client to operators.
+        clock: returns seconds; see `client._clock_for`.
 
     """
 
     def __init__(self, settings: Settings, label: str, clock: Callable[[], float], *, threaded: bool = True) -> None:
         super().__init__(settings.lease, threaded=threaded)
         self.session: ClientSession | None = None
-        """The present one. Any thread may read it, and call what any thread may call."""
+        """The current session. Any thread may read it, and call its any-thread methods."""
         self.closing = False
-        """Nothing new is asked."""
+        """No new session is opened."""
         self._settings = settings
         self._label = label
         self._clock = clock
@@ -84,7 +81,7 @@ class Service(Served):
         self._nap: Callable[[float], object] = sleep
         self._waker = Waker()
         self.wake = self._waker.wake
-        """Any thread: the service thread shall look."""
+        """Wakes the service thread, from any thread."""
         self._finder = Finder(settings, _luck, self.wake)
         self.dialer = Dialer(self._finder, settings.lease, fresh=present_nonce if settings.embedded else fresh_nonce)
         self._requests: deque[tuple[Callable[[Any], None], Any]] = deque()
@@ -95,34 +92,34 @@ class Service(Served):
         self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
         self.duties: list[Callable[[float], float | None]] = []
-        """Called with the time in each turn. Each says when it wants the next one at the latest; None: it is done."""
+        """Called with the time in each turn. Each returns when it is next due, or None when it is done."""
         self.duties_at = NEVER
         self.closers: set[Callable[[], None]] = set()
         """Each gives a kept lock back."""
         self._opened: deque[Any] = deque()
-        """Locks of threads that wait for any session at all."""
+        """The locks of threads that wait for a session to open."""
 
     # --- any thread ---
 
     def submit(self, call: PendingCall) -> None:
-        """Begin this call."""
+        """Begins a call that its own thread could not."""
         self._ask(self._submit, call)
 
     def is_behind(self) -> bool:
-        """Whether something was asked of the service thread that it has not done yet."""
+        """Whether the service thread has unfinished requests."""
         return bool(self._requests) or self._obeying
 
     def interrupted(self, call: PendingCall) -> None:
-        """Its caller was struck by an exception, at any step."""
+        """Cleans up after a caller that got an exception, at any step."""
         if reader.give_up(call):
             self.wake()
 
     def withdraw(self, call: PendingCall) -> None:
-        """Its time is up; its caller waits for the verdict."""
+        """Withdraws a call that has timed out. Its caller waits for the final answer."""
         self._ask(self._withdraw, call)
 
     def abandon(self, call: PendingCall) -> None:
-        """Its caller has gone."""
+        """Undoes a call whose caller has stopped waiting."""
         call.abandoned = True
         if call.session is not None:
             # At once, before the caller's next call borrows this very call slot.
@@ -130,17 +127,17 @@ class Service(Served):
         self._ask(self._abandon, call)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """From finalizers: noted for the next turn, without waking anybody."""
+        """Notes an unused target for a later turn. For finalizers, so it wakes nobody."""
         session = self.session
         if session is not None and target in session.handles:
             self._unused.append((target, pin))
 
     def when_open(self, lock: Any) -> None:
-        """Release `lock` once there is a session."""
+        """Releases `lock` once a session is open."""
         self._ask(self._open, lock)
 
     def add_duty(self, duty: Callable[[float], float | None]) -> None:
-        """One more of `duties`."""
+        """Adds to `duties`."""
         self._ask(self.duties.append, duty)
 
     def _ask(self, action: Callable[[Any], None], argument: Any) -> None:
@@ -149,7 +146,7 @@ class Service(Served):
         self.wake()
 
     def holds(self, session: Carrier) -> bool:
-        """Whether what it was granted is still its own. A process that has stood still waits for the group to say."""
+        """Whether the session's grants are still valid. If its lease is in doubt, waits for the group's answer."""
         if session.runs(self._clock()):
             return True
         for _ in range(0 if self.is_served_here() or not self.threaded else int(self._doubt_s / DOUBT_S)):
@@ -160,15 +157,15 @@ class Service(Served):
         return session.holds(self._clock())
 
     def received(self, call: PendingCall) -> bool:
-        """The caller is about to leave with the item that it has got. What says so leaves before. False: this process
-        has slept over it, and it has gone back.
+        """Acknowledges an item before its caller returns it. False: the session expired while this process was
+        suspended, and the item was put back.
         """
         session = call.session
         if session is None or not self.holds(session):
             call.lost = True
             return False
         link = self.dialer.link
-        if link is not None:  # else the next connection begins with it
+        if link is not None:  # else it is acknowledged on the next connection
             more = session.received(call)
             link.flush_last(NO_SIGNAL if more else NO_HURRY)
             if link.broken is not None or link.unsent:
@@ -209,7 +206,7 @@ class Service(Served):
         self._listen(poll, session, now, self._due(session, now, most_s))
 
     def look_around(self, now: float) -> ClientSession | None:
-        """All of a turn but listening. Returns the session that it was for."""
+        """Does all work of a turn except polling. Returns the session that it worked on."""
         self._obey(now)
         session = self.session
         known = len(self._news)
@@ -238,13 +235,13 @@ class Service(Served):
         self.dialer.recalled.clear()
 
     def _listen(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
-        """Sleeps until something comes or is due, and takes it in; goes on with that while nothing but answers comes,
-        which changes nothing that a turn looks at.
+        """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
+        nothing that the rest of a turn depends on.
         """
         link = self.dialer.current
         answers = True
         while answers:
-            # Rounded up: waking a moment early would mean to sleep for nothing again.
+            # Rounded up: waking too early would cost a second sleep.
             ready = poll.poll(None if due == NEVER else max(0, int((due - now) * 1000) + 1))
             answers = len(ready) == 1 and self.threaded
             for descriptor, events in ready:
@@ -261,7 +258,7 @@ class Service(Served):
         self._pass_on(session)
 
     def _due(self, session: ClientSession | None, now: float, most_s: float) -> float:
-        """When to stop listening."""
+        """When to stop polling."""
         link = self.dialer.current
         if self._requests or (link is not None and (link.broken is not None or link.inbox)):
             return 0.0
@@ -273,7 +270,7 @@ class Service(Served):
         return due
 
     def _pass_on(self, session: ClientSession | None) -> None:
-        """What the session has to say goes to the socket, what it has heard to those who wait for it."""
+        """Writes the session's frames to the socket, and wakes the callers that have news."""
         self.dialer.flush(self._clock)
         reader.tell(self._news, self._reporter.refused)
         if self._opened and session is not None and session.id:
@@ -288,8 +285,8 @@ class Service(Served):
             action(argument)
         self._obeying = False
         session = self.session
-        # With other words or a keepalive, never because this thread looks who reads: a child that was just forked has
-        # to attach what its parent lets go of, and is given time.
+        # Detach only along with other messages or a keepalive, not in every turn: a newly forked child needs time to
+        # attach the objects that its parent drops.
         if self._unused and (asked or session is None or now >= session.next_at(now)):
             for target in self._unused.take():
                 if session is not None and not session.over:
@@ -303,7 +300,7 @@ class Service(Served):
         self._opened.append(lock)
 
     def _living_session(self) -> ClientSession:
-        """The present session, or a new one: after a loss the next call opens it."""
+        """The current session, or a new one if that is lost."""
         session = self.session
         if session is None or (session.over and not self.closing):
             if session is not None:
@@ -325,7 +322,7 @@ class Service(Served):
         if session is not None:
             session.withdraw(call, call.policy.expired)
         elif not call.settled:
-            # Interrupted before it was even asked.
+            # Interrupted before it was submitted.
             call.abandoned = call.settled = True
             self._news.append(call)
 
@@ -337,10 +334,12 @@ class Service(Served):
     def _session_of(self, call: PendingCall) -> Carrier | None:
         return call.session if call.session is not None else self.session
 
-    # --- the end ---
+    # --- shutdown ---
 
     def confirm(self) -> None:
-        """Waits until what was answered early is in the log, for a lease at most: nobody else would say it again."""
+        """Waits, for a lease at most, until calls that were answered early are in the log: after exit nobody resends
+        them.
+        """
         session = self.session
         if session is None or self.closing:
             return
@@ -348,13 +347,13 @@ class Service(Served):
         calls = session.unconfirmed
         if not calls or not self.threaded or self.is_served_here():
             return
-        self._ask(self._keeper.crowd, self._clock())  # so that it reads now
+        self._ask(self._keeper.crowd, self._clock())  # makes the service thread read now
         until = self._clock() + self._settings.lease
         while not all(call.settled for call in calls) and self._clock() < until:
             self._nap(CONFIRM_S)
 
     def stop(self) -> None:
-        """Closes the session and ends the thread; waits for that, but not for a group that does not answer."""
+        """Closes the session and stops the thread. Waits for the thread, but not for the group."""
         if self.closing:
             return
         self.closing = True
@@ -362,13 +361,13 @@ class Service(Served):
             self._ask(self._close, None)
             self.turn(0.0)
             self.dialer.close()
-        elif not self.claim.acquire(blocking=False):  # else nobody serves, nor will anybody now
+        elif not self.claim.acquire(blocking=False):  # else no thread runs, and none will now
             self._ask(self._close, None)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()
 
     def say_goodbye(self, most_s: float) -> None:
-        """Declares that the end of the connection is the end of the session; waits for the words to leave."""
+        """Tells the group to end the session with the connection, and waits until that is sent."""
         if self.closing or not self._is_up():
             return
         said = _thread.allocate_lock()
@@ -384,7 +383,7 @@ class Service(Served):
             said.acquire(True, most_s / 100)
 
     def after_fork(self, error: Exception) -> None:
-        """In the child of a fork, where the thread never was: lets go of the parent's descriptors."""
+        """In a forked child, which has no service thread: closes the parent's descriptors, and fails pending calls."""
         self.closing = self.stopped = True
         self.dialer.close(forked=True)
         session = self.session

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the service thread does about an error that nobody foresaw: a function of the system that a test has replaced, a
-library that has changed what threads are.
+"""Recovery from unexpected errors in the service thread, as when a test has patched a system call, or a library has
+replaced threads.
 
-It must neither end nor spin, since all callers rest on it. So it says once what is wrong, gives its connection up, and
-tries again ever more slowly until all is well.
+All callers depend on that thread, so it must neither exit nor spin. It logs the error once, drops its connection, and
+retries with backoff.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ __all__ = ["ServiceErrors"]
 
 PAUSE_S_MIN: Final = 0.05
 PAUSE_S_MAX: Final = 0.5
-"""Between two tries; doubled from the one to the other. So much later than it might the client comes back."""
+"""The pause after a failed turn doubles from the one to the other, which bounds how late the client recovers."""
 
 SETTLED_S: Final = 10.0
-"""After so long without an error the next one is news."""
+"""After this long without an error, the pause is reset and errors are logged again."""
 
 
 class ServiceErrors:
-    """Those of one service thread.
+    """The error state of one service thread.
 
     Args:
         dialer: whose connection is given up.
-        clock: seconds.
+        clock: returns seconds.
 
     """
 
@@ -47,11 +47,11 @@ class ServiceErrors:
         self._last_at = float("-inf")
         self._said: set[type[BaseException]] = set()
         self._never = _thread.allocate_lock()
-        """Stays taken: to wait for it is a sleep that nobody can have replaced."""
+        """Always locked: waiting for it is a sleep that cannot have been patched."""
         self._never.acquire()
 
     def one(self, error: BaseException, session: ClientSession | None) -> None:
-        """A turn has ended with `error`. Returns when it is time for the next, and raises nothing."""
+        """Handles an error that has ended a turn. Returns when the next turn is due, and never raises."""
         now = self._clock()
         if now - self._last_at > SETTLED_S:
             self._pause_s = PAUSE_S_MIN
@@ -75,5 +75,5 @@ class ServiceErrors:
                 logger.warning("%s", error)
             else:
                 logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
-        except BaseException:  # noqa: BLE001 - a record factory of the user's
+        except BaseException:  # noqa: BLE001 - raised by the user's log record factory
             complain()

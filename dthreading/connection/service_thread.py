@@ -26,11 +26,12 @@ __all__ = ["NEVER", "Served"]
 NEVER: Final = float("inf")
 
 OTHERS_TURN_S: Final = 0.05
-"""How long a caller sleeps that another one serves, before it looks whether that one has gone."""
+"""How long a caller sleeps while another caller serves, before it checks whether that one has left."""
 
 LAST_CALLS_S: Final = 10.0
-"""What all calls together may take when only one thread is left: a group that is away, or a lock that one of the others
-holds, must not keep the process for ever."""
+"""The total time for calls once only one thread is left at shutdown. An unreachable group, or a lock that a stopped
+thread holds, must not keep the process alive for ever.
+"""
 
 
 class Served:
@@ -47,26 +48,26 @@ class Served:
         """There are no more turns."""
         self.threaded = threaded
         self.ident = 0
-        """The thread that serves; 0: none yet, or no more. (The system gives numbers of ended threads out again.)"""
+        """The thread that serves; 0: none yet, or none any more, since the system reuses idents."""
         self.starting: list[threading.Thread] = []
-        """Threads on their way to their first line: the collector may run finalizers there before it."""
+        """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
         self.turning = False
-        """Whether that thread is inside `turn`, so that nothing that runs there now may enter it."""
+        """Whether that thread is inside `turn`, which is not reentrant."""
         self.aside: Callable[[], None] | None = None
-        """Called once a turn, where another service shares this thread (see `Client`)."""
+        """Called once a turn if an inner client shares this thread: see `Client._stand_in`."""
         self._lease = lease
         self.ended = _thread.allocate_lock()
         self.ended.acquire()
         self.started = False
-        """Whether there is, or was, a thread that serves."""
+        """Whether the thread was started."""
         self._serving = _thread.allocate_lock()
-        """Whose `serve` it is, where there are several callers."""
+        """Held by the caller that is in `serve`."""
         self._served_until = NEVER
         self.claim = _thread.allocate_lock()
-        """Whoever takes it serves."""
+        """Taken by the one thread that serves, or by `stop` if none does."""
 
     def turn(self, most_s: float = NEVER) -> None:
-        """Does all that is to be done now, then sleeps until something comes or is due, and takes in what came.
+        """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles the input.
 
         Args:
             most_s: how long to sleep at most.
@@ -79,8 +80,8 @@ class Served:
         raise NotImplementedError
 
     def start(self) -> None:
-        """Starts the thread unless it runs already. Interrupted, or by two callers at once, it may start two: the first
-        to come serves, and the other ends.
+        """Starts the thread unless it is running. An interrupt or two callers may start two: the second exits
+        at once.
         """
         if self.started or not self.threaded:
             return
@@ -89,18 +90,18 @@ class Served:
         self.starting.append(thread)
         try:
             thread.start()
-            self.started = thread.ident is not None  # else a test has replaced what starts threads, for now
+            self.started = thread.ident is not None  # else a test has patched `Thread.start` for now
         except RuntimeError:
             if threading.main_thread().is_alive():
                 raise
-            self.threaded = False  # The interpreter ends, and starts no more threads.
+            self.threaded = False  # interpreter shutdown: no more threads can be started
         finally:
             if thread.ident is None:
                 self._started(thread)
 
     def take_over(self) -> None:
-        """The interpreter ends, and the calling thread is the last: the one that served has stopped somewhere for ever.
-        What a program writes last may have a lock of ours around it.
+        """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
+        program's last output may still take one of our locks.
         """
         if self.threaded:
             self.threaded = self.turning = False
@@ -109,10 +110,10 @@ class Served:
             self._served_until = monotonic() + min(self._lease, LAST_CALLS_S)
 
     def serve(self, call: PendingCall, most_s: float) -> None:
-        """For a caller whom no thread serves: until there is news, perhaps of `call`, or for `most_s` seconds.
+        """Takes one turn in the caller's thread, of `most_s` seconds at most (-1: no limit).
 
         Raises:
-            GroupUnreachable: the interpreter ends, and does not wait any longer.
+            GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
 
         """
         left = self._served_until - monotonic()
@@ -129,12 +130,12 @@ class Served:
             self._serving.release()
 
     def is_served_here(self) -> bool:
-        """Whether the calling thread is the one that serves, or about to be."""
+        """Whether the calling thread is the service thread, or about to be."""
         me = _thread.get_ident()
         return me == self.ident or (bool(self.starting) and me in [thread.ident for thread in self.starting])
 
     def _started(self, thread: threading.Thread) -> None:
-        """Or it never will. Both sides say so where Ctrl-C strikes the one that has just started the other."""
+        """Removes it from `starting`. Both threads do so if the starter is interrupted just after the start."""
         with contextlib.suppress(ValueError):
             self.starting.remove(thread)
 
@@ -152,7 +153,7 @@ class Served:
             self.ended.release()
 
     def _turn_safely(self) -> None:
-        """Whatever goes wrong in a turn, there will be a next one: nobody else would serve."""
+        """No error may end the thread: nothing else would serve the callers."""
         try:
             self.turn()
             if self.aside is not None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the user hears of the session's state: the log, and `on_lost`. Each change is told once.
+"""Reports changes of the session's state to the user, once each: in the log, and to `on_lost`.
 
-A session in which nothing is at stake, that of a worker who waits in `get()` say, is followed by the next one and
-nobody has to know: its danger and its end are no warnings.
+A session with nothing at stake, such as that of a worker blocked in `get()`, is replaced without harm. Its jeopardy and
+its loss are logged as INFO only.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ EXIT_LOST: Final = 70
 """The process's status with on_lost="exit" (EX_SOFTWARE of sysexits.h)."""
 
 AGAIN_S: Final = 0.5
-"""Between two tries to start the thread of `on_lost`, while the process may have no more of them."""
+"""The pause between attempts to start the thread for `on_lost`, while the process cannot create threads."""
 
 PAUSE_S: Final = 1.0
-"""A session that follows another within this goes on with its silence. After that nobody has listened for a while."""
+"""A session that follows another within this time continues its outage. After a longer gap the count restarts."""
 
 holders: Final[list[Callable[[int], bool]]] = []
-"""Those who keep record of what this process holds: each says whether it has anything of the session with that id."""
+"""Each tells whether this process holds anything in the session with the given id."""
 
 
 class Reporter:
-    """Tells of one client's sessions."""
+    """Reports on the sessions of one client."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -56,15 +56,15 @@ class Reporter:
         """Since when there is no session."""
         self._tell_danger: Callable[..., None] = logger.warning
         self._untold: deque[Lost] = deque()
-        """Losses that `on_lost` has not been called with, since no thread could be started."""
+        """Losses not yet passed to `on_lost`, because no thread could be started."""
         self.again_at = float("inf")
         """When `report_silence` tries that again."""
 
     def report(self, session: ClientSession) -> None:
-        """Says what has become of the session, once for each change."""
+        """Reports the session's state if it has changed."""
         try:
             self._report(session)
-        except BaseException:  # noqa: BLE001 - or the call that comes with these news would be lost
+        except BaseException:  # noqa: BLE001 - or the call that triggered this report would be lost
             notifier.complain()
 
     def _report(self, session: ClientSession) -> None:
@@ -92,7 +92,9 @@ class Reporter:
                 self._tell_lost(Lost(session.id, session.why_over))
 
     def refused(self, call: PendingCall) -> None:
-        """Nobody waits for it. If it was answered early, its caller had lost what he gave back, and does not know."""
+        """Reports the error of an unwaited call. If it was answered early, its caller had lost the hold without
+        knowing.
+        """
         what = f"{call.operation} of {call.target!r} was refused"
         try:
             logger.error("%s, and nobody waits for it: %s", what, call.error)
@@ -101,8 +103,8 @@ class Reporter:
                 self._tell_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _is_at_stake(self, session: ClientSession) -> bool:
-        """Whether its end takes anything away, or somebody has asked to hear of it. Private objects end with it, and
-        what users' classes keep for it is not known here.
+        """Whether the session's end loses anything, or the user has set `on_lost`. Private objects end with the
+        session, and what users' classes keep for it is unknown here.
         """
         return (
             self._settings.on_lost is not None
@@ -112,7 +114,7 @@ class Reporter:
         )
 
     def report_silence(self, session: ClientSession, now: float, trouble: Exception | None) -> None:
-        """Says once in each silence of the group who does not answer: who waits for ever should know what for."""
+        """Warns once per outage that no replica answers, so that a program does not hang without explanation."""
         if now >= self.again_at:
             self._call_untold(now + AGAIN_S)
         if session.over:
@@ -135,7 +137,7 @@ class Reporter:
             )  # fmt: skip
 
     def _is_long(self, silent_s: float, trouble: Exception | None) -> bool:
-        """The embedded group is given a lease: it may be starting, which takes a busy machine its time."""
+        """The embedded group gets a whole lease: it may be starting, which is slow on a busy machine."""
         lease = self._settings.lease
         return silent_s >= lease or (silent_s >= LONG_S and trouble is not None and not self._settings.embedded)
 
@@ -150,9 +152,9 @@ class Reporter:
                 pass
             case "interrupt":
                 with loading():
-                    import signal  # noqa: PLC0415 - for this alone
+                    import signal  # noqa: PLC0415 - only needed here
 
-                # A real signal: `_thread.interrupt_main` leaves the main thread asleep where it sleeps.
+                # A real signal: `_thread.interrupt_main` does not wake a sleeping main thread.
                 if hasattr(signal, "pthread_kill"):
                     signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
                 else:
@@ -167,7 +169,7 @@ class Reporter:
                 self._call_untold(0.0)
 
     def _call_untold(self, again_at: float) -> None:
-        """Calls `on_lost` in a thread of its own: it may use locks, which need this one."""
+        """Calls `on_lost` in a thread of its own: it may use locks, which need the service thread."""
         call: Any = self._settings.on_lost
         self.again_at = again_at
         while self._untold:

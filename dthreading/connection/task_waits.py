@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which calls of ours a task of asyncio cannot go on without, as seen from another thread while it is suspended.
+"""Finds the calls that a suspended asyncio task is blocked on, from another thread, for deadlock detection.
 
-A task that awaits notes nothing, so this reads what its coroutines refer to, and how asyncio has tied its futures
-together. What it does not recognise there is no wait.
+An `await` records nothing, so this inspects the task's coroutines and asyncio's links between futures. Whatever it does
+not recognise is not counted as a wait.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 __all__ = ["endless_calls"]
 
 FOLLOWED_MAX: Final = 100
-"""So many tasks are followed from one: it may gather a million."""
+"""The most tasks that are followed from one, which may gather a million."""
 
 
 def endless_calls(task: asyncio.Task[Any], timed: dict[Any, set[int]]) -> Iterator[tuple[PendingCall, list[FrameType]]]:
-    """Those without a timeout that it awaits, itself or through other tasks; and where each was made.
+    """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
-    `timed` keeps from one task to the next, by loop, what its timers are to cancel: it may have very many.
+    `timed` caches, by loop, the ids of the futures that timers will cancel: a loop may have very many timers.
     """
     if (loop := task.get_loop()) not in timed:
         timed[loop] = set(map(id, _to_be_cancelled(loop)))
@@ -49,13 +49,13 @@ def _reached(first: Any, following: Callable[[Any], Iterator[Any]]) -> list[Any]
 
 
 def _in_use(future: Any, kind: type) -> list[Any]:
-    """What of that kind a task has in its variables, or is in a `with` of."""
+    """The objects of that type in a task's local variables or `with` statements."""
     held = gc.get_referents(*coroutines_of(future)) if hasattr(future, "get_coro") else ()
     return [one for each in held if type(one := each.__self__ if type(each) is MethodType else each) is kind]
 
 
 def _awaited(future: Any) -> Iterator[Any]:
-    """What has to end before it does: by `await`, `gather`, or at the end of a TaskGroup."""
+    """The futures that it waits for: by `await`, by `gather`, or at the end of a TaskGroup."""
     yield from getattr(future, "_children", ())
     if (awaited := getattr(future, "_fut_waiter", None)) is not None:
         yield awaited
@@ -65,7 +65,7 @@ def _awaited(future: Any) -> Iterator[Any]:
 
 
 def _awaiting(future: Any) -> Iterator[Any]:
-    """The other way: those that hand a cancellation down to it."""
+    """The reverse: the futures that would pass a cancellation down to it."""
     for callback in _callbacks(future):
         owner = getattr(callback, "__self__", None)
         if getattr(owner, "_fut_waiter", None) is future:
@@ -77,7 +77,7 @@ def _awaiting(future: Any) -> Iterator[Any]:
 
 
 def _to_be_cancelled(loop: Any) -> Iterator[Any]:
-    """By a timer: `task.cancel` itself, or an `asyncio.timeout` wherever that was entered. uvloop shows no timers."""
+    """What a timer will cancel, by `task.cancel` or by an `asyncio.timeout`. uvloop does not expose its timers."""
     for timer in list(getattr(loop, "_scheduled", ())):
         callback = getattr(timer, "_callback", None)
         if type(owner := getattr(callback, "__self__", None)) is asyncio.Timeout:
@@ -87,7 +87,7 @@ def _to_be_cancelled(loop: Any) -> Iterator[Any]:
 
 
 def _has_timeout(future: Any, timed: set[int]) -> bool:
-    """Of `asyncio.timeout`, of `asyncio.wait`, or of `wait_for`, which up to Python 3.11 is a callback."""
+    """Whether it is under `asyncio.timeout`, `asyncio.wait` or `wait_for`, which is a callback up to Python 3.11."""
     if id(future) in timed or any(getattr(one, "_timeout_handler", None) for one in _in_use(future, asyncio.Timeout)):
         return True
     return any(
@@ -98,7 +98,7 @@ def _has_timeout(future: Any, timed: set[int]) -> bool:
 
 
 def _closure(callback: Any, within: str) -> list[Any]:
-    """What it refers to, if it was defined within that function of asyncio's."""
+    """The variables that `callback` closes over, if it was defined inside that asyncio function."""
     is_that = type(callback) is FunctionType and callback.__qualname__.startswith(within)
     return gc.get_referents(*callback.__closure__ or ()) if is_that else []
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects whose last proxy here is gone, until the group is told; and what the garbage collector has to do with it.
+"""The queue of objects whose last proxy is gone, and which are still to be detached.
 
-When it ends several objects at once, it runs their finalizers in no order, and one of those may use a proxy for the
-last time, or bring it back to life. So what ends in a collection is told of when that is over.
+The garbage collector runs the finalizers of a cycle in any order, and one may use a proxy a last time, or resurrect it.
+So nothing is detached until the collection is over.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ __all__ = ["UnusedObjects", "is_collecting"]
 
 _phases: Final = OrderedDict.fromkeys(("start", "stop"))
 _watch: Final[Any] = _phases.move_to_end
-gc.callbacks.append(_watch)  # Nothing in Python: a Ctrl-C that comes while that runs here is thrown away.
+gc.callbacks.append(_watch)  # a C function: a KeyboardInterrupt raised in a Python callback would be discarded
 
 
 def is_collecting() -> bool:
-    """Whether the garbage collector runs, in whatever thread."""
+    """Whether the garbage collector is running, in any thread."""
     return list(_phases)[-1] == "start"
 
 
 class UnusedObjects(deque["tuple[Target, Callable[[], object] | None]"]):
-    """Targets whose proxy is gone; or will be when the collection is over, unless the callable still gives something
-    then. Any thread adds and takes, finalizers too.
+    """Pairs of a target and an optional weak reference. The target stays attached if the reference is still alive after
+    the collection. Any thread may add and take, also in finalizers.
     """
 
     def take(self) -> Iterator[Target]:
-        """Those that are gone for good."""
+        """Removes and yields the targets that are gone for good."""
         while self and not is_collecting():
             try:
                 target, pin = self.popleft()
-            except IndexError:  # somebody else was faster
+            except IndexError:  # another thread was faster
                 return
             if pin is None or pin() is None:
                 yield target

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What wakes a client's service thread out of its sleep in poll."""
+"""Wakes the service thread from its poll, through a self-pipe."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Waker"]
 
 
 class SocketPair:
-    """In the place of a `Pipe` on Windows, where nothing but sockets can be waited for."""
+    """Replaces `Pipe` on Windows, where only sockets can be polled."""
 
     def __init__(self) -> None:
         self._reading, self._writing = socket.socketpair()
@@ -47,15 +47,14 @@ class SocketPair:
 
 
 class Waker:
-    """Any thread may `wake`; all else belongs to the one that sleeps."""
+    """Any thread may call `wake`. The rest is for the thread that sleeps."""
 
     def __init__(self) -> None:
         self._woken = False
         self._pipe: Pipe | SocketPair | None = None
-        """None: not there yet, or the program has closed it."""
+        """None: not created yet, or closed by the program."""
 
     def wake(self) -> None:
-        """The thread shall look."""
         pipe = self._pipe
         if self._woken or pipe is None:
             return
@@ -64,17 +63,17 @@ class Waker:
             if pipe.write():
                 return
         except BaseException:
-            self._woken = False  # or nobody else would wake it
+            self._woken = False  # or all later wake-ups would be skipped
             raise
-        # The thread finds out when it wakes: at once where the end of the file has told it, else for a keepalive.
+        # The thread notices when it next wakes: at once if poll reports the closed pipe, else for a keepalive.
         self._woken = False
         self._lose(pipe)
 
     def begin(self) -> None:
-        """A turn begins: whoever wakes the thread from here on gets another one.
+        """Starts a turn: any `wake` from here on causes another one.
 
         Raises:
-            GroupUnreachable: the process has no descriptor left; without this the thread could serve nobody.
+            GroupUnreachable: the process has no descriptor left for the pipe.
 
         """
         self._woken = False
@@ -83,17 +82,17 @@ class Waker:
                 pipe = Pipe() if IS_POSIX else SocketPair()
             except OSError as error:
                 raise GroupUnreachable(f"the client's thread cannot begin: {error.strerror}") from None
-            # Not closed before nobody can reach this, or somebody would find no way to wake the thread.
+            # Closed only once the waker is unreachable, so that every `wake` finds the pipe open.
             weakref.finalize(self, pipe.close).atexit = False
             self._pipe = pipe
 
     def listen(self, poll: select.poll) -> None:
-        """The thread is about to sleep there."""
+        """Registers the pipe with `poll`."""
         if self._pipe is not None:
             poll.register(self._pipe.fileno(), POLLIN)
 
     def woke(self, descriptor: int) -> bool:
-        """Whether that is what has ended the sleep."""
+        """Whether `descriptor` is the pipe, which is then drained."""
         pipe = self._pipe
         if pipe is None or descriptor != pipe.fileno():
             return False

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The call slots of a session and their free list. The only place of the rule how a call slot is lent out and comes
-back.
+"""The call slots of a session: their free list, and which of their items are still to be acknowledged.
 
-Nothing here takes a lock: a call made inside any other call of the same thread would find it taken for ever. Each step
-is one operation of a container that is atomic in C, and an exception (Ctrl-C) may strike between any two of them.
+Nothing here takes a lock: a call nested in another call of the same thread would deadlock on it. Each step is one
+container operation that is atomic in C, and KeyboardInterrupt may be raised between any two steps.
 """
 
 from __future__ import annotations
@@ -20,22 +19,22 @@ __all__ = ["CallSlots"]
 
 
 class CallSlots:
-    """All call slots of a session. The one that came back last is lent out first, so a quiet session uses few."""
+    """All call slots of a session. The free list is a stack, so a quiet session uses few."""
 
     def __init__(self) -> None:
         self._all: dict[int, CallSlot] = {}
         self.get = self._all.get
-        """The call slot of that number, if there is one."""
+        """The call slot with a given index, or None."""
         self.free: deque[CallSlot] = deque()
-        """Call slots that are nobody's: to give one back is to append it, which is one step."""
+        """Call slots that are not in use. Returning one is a single `append`."""
         self.unwaited: dict[PendingCall, bool] = {}
-        """Calls whose end nobody waits for. Whoever takes one out has heard it, and gives its call slot back."""
+        """Calls that no caller waits for. The thread that pops one handles its answer and frees its call slot."""
         self._numbers = itertools.count(0)
         self.repeated = False
-        """Whether calls were said again on the present connection, so that an answer may come twice."""
+        """Whether calls were resent on this connection, so that an answer may come twice."""
 
     def borrow(self) -> CallSlot:
-        """A call slot that is nobody's; the caller owns it until it stands in `free` again.
+        """Returns a free call slot, which the caller owns until it is appended to `free`.
 
         Raises:
             LimitExceeded: too many calls at one time.
@@ -51,7 +50,7 @@ class CallSlots:
         return call_slot
 
     def take_back(self, call_slot: CallSlot) -> bool:
-        """Borrows this very call slot; False when somebody else has it."""
+        """Borrows this particular call slot. False if it is in use."""
         try:
             self.free.remove(call_slot)
         except ValueError:
@@ -65,14 +64,14 @@ class CallSlots:
             self.free.append(call_slot)
 
     def taken(self) -> tuple[tuple[int, int], ...]:
-        """(call slot, number) of each last answer that carried something which its caller has."""
+        """(call slot, number) of each last answer that delivered an item to its caller."""
         return tuple(
             [(call_slot.index, call_slot.unacknowledged) for call_slot in self.all() if call_slot.unacknowledged]
         )
 
     def in_flight(self) -> int:
-        """How many answers are on their way to somebody, the one that an undo is done among them; counted up to two,
-        which is a crowd. That an early answer holds is nothing to hurry for: it comes with the next.
+        """Counts outstanding answers, including those to undos, and stops at two. The log's confirmation of an early
+        answer is not counted: it is not urgent, and comes with the next answer.
         """
         count = 0
         for call_slot in self.all() if self.lent() else ():
@@ -84,20 +83,20 @@ class CallSlots:
         return count
 
     def is_waiting(self) -> bool:
-        """Whether any answer is to come: with a thousand workers that wait, the first of them says so."""
+        """Whether any answer is outstanding. Stops at the first, since a thousand workers may be waiting."""
         return any(call_slot.undo is not None or call_slot.pending is not None for call_slot in self.all())
 
     def lent(self) -> int:
-        """How many call slots are somebody's: never fewer than are in flight, and counted at once."""
+        """The number of call slots in use: an upper bound of `in_flight` that takes constant time."""
         return len(self._all) - len(self.free)
 
     def all(self) -> list[CallSlot]:
-        """Every call slot there is now."""
+        """A snapshot of all call slots."""
         return list(self._all.values())
 
     def left(self) -> list[CallSlot]:
-        """Whose caller waits no more, or not yet, and may have asked for something else on another call slot since:
-        what was undone first, and then the others in turn.
+        """The call slots whose caller is not blocked, and may since have made a later call on another one: undos first,
+        then the others in the order of `PendingCall.turn`.
         """
         undone = [call_slot for call_slot in self.all() if call_slot.undo is not None]
         turns = {call_slot: call.turn for call_slot in self.all() if (call := call_slot.pending) and call.turn}

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a call is: how it behaves when nothing goes as planned, what it is made to, and what is known of one on its way.
+"""The data of a call: its `CallPolicy`, its `Target` object, its state while it is pending, and its call slot.
 
-The table of policies says for each operation how it behaves, and in which row of `endings` it stands.
+The policies say how each operation behaves at a timeout, an interrupt, and the loss of its session (see `endings`).
 """
 
 from itertools import count
@@ -17,33 +17,34 @@ _ERROR: Final = int(Status.ERROR)
 _PARKED: Final = int(Status.PARKED)
 
 turns: Final = count(1)
-"""For `PendingCall.turn`."""
+"""The source of `PendingCall.turn`."""
 
 
 class CallPolicy(NamedTuple):
-    """How a call behaves when nothing goes as planned; one constant below for each row of the table."""
+    """How a call behaves when something goes wrong. The constants below form the table of all operations."""
 
     parks: bool
     """It may wait in the replicated state. If not: GroupUnreachable after one lease without an answer."""
     on_lost: Ending
-    """What becomes of it when its session ends."""
+    """What its caller gets if the session ends."""
     patience: bool = False
-    """Answers False when nobody said anything for timeout + patience, and leaves an undo behind."""
+    """If no reply comes within timeout + patience, it returns False and is undone."""
     interrupt_keeps: bool = False
-    """Ctrl-C withdraws it, and is raised only when its verdict is there (the lock is held again)."""
+    """On KeyboardInterrupt it is withdrawn, and the interrupt is raised only once the lock is held again."""
     hands_out: bool = False
-    """What it answers is taken back by an undo, which is answered by an error then; all else has nothing to undo."""
+    """It grants something, which an undo takes back; that undo is answered with an error."""
     carries_item: bool = False
-    """Its answer hands something over, which goes back to where it was unless it is acknowledged."""
+    """Its answer carries an item, which goes back to its object unless it is acknowledged."""
     uses_up: bool = False
-    """What it carries is the caller's to use up, so the group hears at once that it has arrived: nobody else is to be
-    given it if this process ends before its next call."""
+    """The caller consumes the item, so it is acknowledged at once: it must not be delivered again if this process exits
+    before its next call.
+    """
     silent: bool = False
-    """It has nothing to answer, so a finalizer that the collector runs in our own thread does not wait for it."""
+    """It returns no value, so a finalizer that runs in the service thread does not wait for it."""
     early: bool = False
     """The leader may answer it before it is chosen. Its caller goes on, and the session keeps it until then."""
     expired: str = ""
-    """The error of a timed call that was never sent, or is not asked again as its time is up; "" answers False."""
+    """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
 
 
 ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=TAKES)
@@ -56,7 +57,7 @@ RELEASE: Final = CallPolicy(parks=False, on_lost=USES, early=True)
 RESTORE: Final = CallPolicy(parks=True, hands_out=True, on_lost=USES)
 """acquire_restore."""
 WAIT_CONDITION: Final = CallPolicy(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
-"""What it carries is the notification: unless it arrived, somebody else gets it."""
+"""Its item is the notification, which goes to another waiter unless it is acknowledged."""
 PUT: Final = CallPolicy(parks=True, on_lost=CHANGES, expired="full")
 OFFER: Final = CallPolicy(parks=True, hands_out=True, on_lost=CHANGES)
 """A coroutine's put, which an undo takes back."""
@@ -76,13 +77,13 @@ READ: Final = CallPolicy(parks=False, on_lost=TAKES)
 CALL: Final = CallPolicy(parks=False, on_lost=CHANGES)
 """A method of a user's own class, which does not wait."""
 CALL_GUARDED: Final = CallPolicy(parks=True, on_lost=CHANGES)
-"""One that may. In vain, it answers False."""
+"""A method that may wait at a guard. Returns False at a timeout."""
 
 
 class Target:
-    """The replicated object that a proxy stands for. Two targets are two attachments, also when all fields are equal.
+    """The replicated object behind a proxy. Two targets are two attachments, even if all their fields are equal.
 
-    `known` is set once a call on it was answered: a private object is never made anew after that.
+    `known` is set once a call on it was answered. After that a private object is never created again.
     """
 
     __slots__ = ("__weakref__", "arguments", "create", "kind", "known", "lifetime", "name", "namespace")
@@ -99,7 +100,7 @@ class Target:
         self.known = False
 
     def described(self) -> tuple[Any, ...]:
-        """As an attachment names it."""
+        """The fields of an `Attach` message for it."""
         create = self.create and not (self.known and self.lifetime == Lifetime.PRIVATE)
         return self.namespace, self.name, self.kind, self.arguments, int(self.lifetime), create
 
@@ -108,14 +109,14 @@ class Target:
 
 
 class Answer(NamedTuple):
-    """What a call gave, and the session it was given to: a hold is valid for that session alone (0: no session)."""
+    """The result of a call, and the session that got it (0: none). A hold is valid in that session only."""
 
     value: Any
     session: int
 
 
 class Question(NamedTuple):
-    """What is to be asked, in as many sessions as that takes. The fields are the arguments of `Client.call`."""
+    """A request, which may be retried in several sessions. The fields are the arguments of `Client.call`."""
 
     target: Target
     operation: str
@@ -126,7 +127,7 @@ class Question(NamedTuple):
 
 
 class Carrier(Protocol):
-    """The session that carries a call, as whoever has the call in his hands may use it."""
+    """The methods of `ClientSession` that are reached through a call. A protocol, to avoid an import cycle."""
 
     id: int
     why_over: str
@@ -145,8 +146,8 @@ class Carrier(Protocol):
 
 
 class PendingCall:
-    """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking` and `read_until` are the
-    runtime's, and so are `is_long` and `is_deadlocked`; nothing here looks at them.
+    """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking`, `read_until`, `is_long` and
+    `is_deadlocked` belong to `dthreading.connection`; this package does not use them.
     """
 
     __slots__ = (
@@ -183,40 +184,40 @@ class PendingCall:
         self.number = 0
         self.frame = b""
         self.sent = False
-        """It may have left this process. Never False again."""
+        """It may have left this process. Never reset."""
         self.noted = False
         """There was no connection when it began, and its caller does not wait for an answer."""
         self.abandoned = False
-        """Its caller has gone."""
+        """Its caller has stopped waiting."""
         self.unwaited = False
-        """Nobody waits for its end: whoever settles it gives its call slot back."""
+        """No caller waits for it: the thread that settles it frees its call slot."""
         self.turn = 0
-        """Its caller may go on to others before it is chosen: they come in the order of these numbers."""
+        """If not 0, its caller may make further calls before it is chosen. Such calls are resent in this order."""
         self.unconfirmed: PendingCall | None = None
-        """It was answered early. This copy of it has its call slot until the log has answered, too."""
+        """After an early answer, the copy of this call that keeps the call slot until the log has answered too."""
         self.is_copy = False
         self.due = 0.0
-        """Its caller watches no clock: it is withdrawn if it has not been sent by then. 0: never."""
+        """For a caller without a timer of its own: the call is withdrawn if it is not sent by then. 0: never."""
         self.withdrawn = False
-        """Its caller waits for the verdict only."""
+        """It has timed out, and its caller waits only for the final answer."""
         self.finished = False
         """Its caller has the answer, and the call slot is free."""
         self.parked_at: float | None = None
         self.settled = False
-        """Set last: one of the four below says how."""
+        """Set last, after the outcome: `status` and `value`, or `lost`, or `error`."""
         self.status = _NONE
         self.value: Any = None
         self.lost = False
         self.within = within
-        """The session that gave what it builds on: it is asked in no other."""
+        """If not 0, the session that granted what this call depends on. It is made in no other."""
         self.error: Exception | None = None
         """It could not be sent at all."""
 
     def heard(self, status: int, value: Any, now: float) -> None:
-        """A replica's word about it."""
+        """Records the status and value of a reply."""
         if status != _ERROR:
             self.target.known = True
-        elif self.withdrawn and self.policy is CALL_GUARDED and value == WITHDRAWN:  # while a host had it
+        elif self.withdrawn and self.policy is CALL_GUARDED and value == WITHDRAWN:  # while a host ran it
             self.status, self.value, self.settled = Status.OK, False, True
             return
         if status != _PARKED:
@@ -227,7 +228,7 @@ class PendingCall:
             self.parked_at = now
 
     def copy(self) -> "PendingCall":
-        """The same call on the same call slot, for which nobody waits."""
+        """An unwaited copy of this call, on the same call slot."""
         copy = PendingCall(self.target, self.operation, self.arguments, self.policy, self.others)
         copy.session, copy.call_slot, copy.number = self.session, self.call_slot, self.number
         copy.frame, copy.turn = self.frame, self.turn
@@ -235,14 +236,14 @@ class PendingCall:
         return copy
 
     def undone_by(self, reply: Reply) -> bool:
-        """Whether `reply` says that the undo of this call is done, and is not the grant, which was on its way."""
+        """Whether `reply` confirms the undo of this call, as opposed to a grant that was already in flight."""
         if reply.number != self.number or reply.status == Status.PARKED:
             return False
         return not (self.policy.hands_out and reply.status == Status.OK and reply.value is not False)
 
 
 class CallSlot:
-    """One call slot."""
+    """Carries one call at a time, and numbers its calls."""
 
     __slots__ = ("acknowledging", "call", "index", "number", "unacknowledged", "undo")
 
@@ -252,7 +253,7 @@ class CallSlot:
         self.call: PendingCall | None = None
         """The last call here; in a free call slot it is finished, or None."""
         self.undo: PendingCall | None = None
-        """A call whose undo may not have been applied yet. Until then the call slot is not lent out."""
+        """A call whose undo is not confirmed yet. Until it is, the call slot is not lent out."""
         self.unacknowledged = 0
         """The number of the last answer, if it carried an item; 0: none."""
         self.acknowledging = False

@@ -1,21 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One session with the group, without I/O: it numbers calls, keeps them until they are answered, sends them again after
-a reconnect, and knows by the clock it is handed when its lease is in danger (JEOPARDY) and when it is over (LOST).
+"""The state machine of a client's session, without I/O: it numbers calls, keeps them until they are answered, resends
+them after a reconnect, and tracks the lease (CONNECTED, JEOPARDY, LOST).
 
-A call travels on a *call slot*, borrowed for it alone; (session, call slot, number) names it for ever, so it may be
-sent again. One that the leader has answered early keeps its call slot, and is sent again in its turn, until the log has
-answered too.
+Each call borrows a *call slot*. (session, call slot, number) identifies it for ever, so it is safe to resend. A call
+that the leader has answered early keeps its call slot, and is resent in order, until the log has answered too.
 
-Many threads use one session and share no lock, because a call may be made inside any other call of the same thread (a
-signal handler, `__del__`), where a lock of ours would be held for ever. So the methods are of two sorts:
+Many threads use one session and share no lock: a call may be nested in another call of the same thread (a signal
+handler, `__del__`), and would deadlock. So there are two kinds of methods:
 
-- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds` and its kin): they touch their own call slot, and
-  C-atomic containers.
-- *one thread* (all others): they belong to whoever serves the connection, one at a time.
+- *any thread* (`begin`, `answered`, `finish`, `reclaim`, `holds` and the like) touch only their own call slot, and
+  containers that are atomic in C.
+- *one thread* (all others) are for the thread that serves the connection.
 
-What both sorts touch is ordered so that no interleaving hurts: a call is published in its call slot *before* the way
-out is looked up, and the way out is opened *before* the call slots are read for sending again. So a call is sent,
-perhaps twice.
+Shared state is accessed in an order that makes every interleaving safe: a call is published in its call slot *before*
+`_ready` is read, and `_ready` is set *before* the call slots are read for resending. So each call is sent, perhaps
+twice.
 """
 
 from __future__ import annotations
@@ -49,12 +48,12 @@ class ClientSession:
     """The client's half of a session, from before the group has opened it until it is lost or closed.
 
     Args:
-        namespace: where its programs' names live.
-        label: says to people who this is.
-        ttl_ms: the lease that is asked for.
-        news: takes the calls whose waiters should look: settled, or heard to be parked. Whoever wakes them clears it.
-        former: the client's last session, which is over. The group ends it before it opens this one.
-        doubt_s: how long a process that has stood still over its lease waits to hear that it was spared.
+        namespace: the namespace of the program's names.
+        label: identifies this client to operators.
+        ttl_ms: the requested lease.
+        news: collects the calls whose callers are to be woken, settled or parked. The one who wakes them clears it.
+        former: the client's previous session, which is over. The group ends it before it opens this one.
+        doubt_s: how long a process that was suspended past its lease waits to learn whether its session was spared.
 
     """
 
@@ -71,12 +70,12 @@ class ClientSession:
         self.id = 0
         self.state = State.NEW
         self.over = False
-        """Invariant: once True, always; nothing begins or is sent, what is pending is or will be settled as lost."""
+        """Invariant: never reset. Once set, nothing is begun or sent, and all pending calls are settled as lost."""
         self.why_over = ""
         self.cut_short = False
-        """Whether its end has met a call that cannot simply be asked again."""
+        """Whether it ended with a pending call that cannot simply be retried."""
         self.is_leaving = False
-        """Its process is ending, and would say nothing again: no early answer counts any more."""
+        """The process is exiting and cannot resend anything, so early answers are ignored."""
         self.handles: dict[Target, int] = {}
         self.news = news if news is not None else []
         self._call_slots = CallSlots()
@@ -87,24 +86,24 @@ class ClientSession:
         self._lease = Lease(ttl_ms / 1000, 0.0)
         self._doubt_s = doubt_s
         self._doubted: deque[wire.Reply] = deque()
-        """What came while the lease was in doubt: it counts once that runs again."""
-        # The way out. Invariant: _ready is _outbox once the group has taken us up on this connection, else None.
+        """Replies that came while the lease was in doubt. They are processed once it is renewed."""
+        # Invariant: _ready is _outbox once the group has accepted the session on this connection, else None.
         self._outbox: deque[bytes] | None = None
         self._ready: deque[bytes] | None = None
         self.is_flowing = False
-        """It is ready, and all that was held back or is said again has gone out: a new call overtakes nothing."""
+        """It is ready, and all held and resent calls are in the outbox: a new call overtakes none."""
         self._waiting: deque[PendingCall] = deque()
         self._dated: deque[PendingCall] = deque()
-        """Calls that are `due`, and came while they could not be sent."""
+        """Calls with a `due` time that were submitted while they could not be sent."""
         self._handle_numbers = itertools.count(1)
         self._unproved: dict[Target, int] = {}
-        """Attachments of which no answer has shown yet that they are applied, in the order of their handles."""
+        """Attachments that no answer has confirmed yet, in the order of their handles."""
         self._unanswered = Unanswered()
 
     # --- any thread ---
 
     def begin(self, call: PendingCall) -> bool:
-        """Sends `call`, or notes it until the connection is back. False: hand it to `submit`, on the serving thread."""
+        """Sends `call`, or keeps it until the connection is back. False: the serving thread has to `submit` it."""
         handle = self.handles.get(call.target)
         if handle is None or self.over or (call.within and call.within != self.id):
             return False
@@ -121,7 +120,7 @@ class ClientSession:
         try:
             fields = (CALL_TAG, self.id, call_slot.index, number, handle, call.operation, arguments, call.tell or early)
             call.frame = word(fields, sure=True)
-        except BaseException:  # Ctrl-C, too: nobody else knows of this call slot yet
+        except BaseException:  # KeyboardInterrupt too: the call slot is not published yet
             self._call_slots.free.append(call_slot)
             raise
         call.session = self
@@ -129,7 +128,8 @@ class ClientSession:
         if call.unwaited:
             self._call_slots.unwaited[call] = True
         call.call_slot, call_slot.call = call_slot, call
-        # Published: now the serving thread may send it again, or lose it. If it could not, nobody has sent it or will.
+        # Published: from here on the serving thread may resend it or settle it as lost. If the session ended first, it
+        # was never sent and never will be.
         if self.over and not call.sent:
             return False
         ready = self._ready
@@ -141,8 +141,8 @@ class ClientSession:
         return True
 
     def answered(self, call: PendingCall, reply: wire.Reply, now: float) -> bool:
-        """The call's own thread has read this: takes it, as `step` does, if it is about that call or the good end of
-        one that nobody waits for. False: it is for `step`.
+        """Handles a reply that the thread of `call` has read itself, if the reply is for that call, or is the success
+        of an unwaited one. False: the reply has to go to `step`.
         """
         call_slot = self._call_slots.get(reply.call_slot)
         meant = None if call_slot is None else call_slot.pending
@@ -165,14 +165,12 @@ class ClientSession:
             call.heard(status, value, now)
             return
         copy = call.copy()
-        if not call.settled and call.unconfirmed is None:  # else the serving thread has heard it meanwhile
-            self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one step, for Ctrl-C
+        if not call.settled and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
+            self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one statement, for Ctrl-C
             call.heard(_OK, value[0], now)
 
     def finish(self, call: PendingCall) -> None:
-        """The caller has read the answer. The call slot is free for the next call, and that is the last thing done
-        here.
-        """
+        """Frees the call slot once the caller has read the answer. That is the last step here."""
         if call.unconfirmed is not None:
             return
         call_slot = call.call_slot
@@ -181,18 +179,18 @@ class ClientSession:
             self._unanswered.carried(call_slot, call.number if call.policy.carries_item else 0)
         call.value = None
         free = self._call_slots.free
-        # No Ctrl-C can come between these two: signals are looked at after a call and at the beginning of a function.
+        # No Ctrl-C can come between these two: signals are handled only after a call and on entry to a function.
         call.finished = True
         free.append(call_slot)
 
     def received(self, call: PendingCall) -> bool:
-        """The caller leaves with this item: nobody else is to be given it. Returns whether more answers are to come."""
+        """Acknowledges the item that the caller is about to return. Returns whether more answers are expected."""
         if (ready := self._ready) is not None and call.call_slot is not None:
             ready.append(arrival(self.id, call.call_slot.index, call.number))
         return self._call_slots.repeated or self._lease.unanswered or self._call_slots.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:
-        """Takes `finish` back, for a caller that was interrupted before it could return the answer, and abandons it."""
+        """Reverts `finish`, for a caller that was interrupted before it could return the answer and will abandon it."""
         if call.finished and call.call_slot is not None and self._call_slots.take_back(call.call_slot):
             call.finished = False
 
@@ -202,7 +200,7 @@ class ClientSession:
         return [call for call in list(self._call_slots.unwaited) if call.is_copy]
 
     def holds(self, now: float) -> bool:
-        """Whether what this session was granted is still its own, by our own clock. False is final."""
+        """Whether this session's grants are still valid, by the local clock. False is final."""
         return self.id != 0 and not self.over and self._lease.valid(now)
 
     def runs(self, now: float) -> bool:
@@ -210,7 +208,7 @@ class ClientSession:
         return self.id != 0 and not self.over and self._lease.runs(now)
 
     def in_doubt(self, now: float) -> bool:
-        """Whether this process has stood still over its lease, and the group may yet say that it goes on."""
+        """Whether this process was suspended past its lease, and the group may still confirm the session."""
         return not self.over and self._lease.in_doubt(now)
 
     # --- one thread: calls ---
@@ -230,14 +228,16 @@ class ClientSession:
                 for target in (call.target, *call.others):
                     self._attach(target)
                 begun = self.begin(call)
-            except Exception as error:  # noqa: BLE001 - whatever it is, it is the caller's to see
+            except Exception as error:  # noqa: BLE001 - raised in the caller's thread
                 call.error = error
                 self._settle(call)
             else:
                 assert begun, "attached, and in a session that is not over"
 
     def withdraw(self, call: PendingCall, code: str = "") -> None:
-        """The caller's time is up; it waits for the verdict. A call never sent has one: error `code`; "" is False."""
+        """Withdraws a call that has timed out; its caller waits for the final answer. A call that was never sent is
+        settled here, with the error `code`, or with False if that is "".
+        """
         if call.settled or call.withdrawn:
             return
         call.withdrawn = True
@@ -250,14 +250,14 @@ class ClientSession:
         self._settle(call)
 
     def abandon(self, call: PendingCall) -> None:
-        """The caller has gone: what the call took or takes is given back. Until the group says that this is done, its
-        call_slot is lent to nobody: a new call there would acknowledge a grant.
+        """Undoes a call whose caller has stopped waiting. Its call slot is not lent out until the undo is confirmed: a
+        new call there would acknowledge a grant.
         """
         call.abandoned = True
         if call.unconfirmed is not None:
-            call.settled = True  # it happens all the same
+            call.settled = True  # it takes effect anyway
             return
-        # Once: a caller that an interrupt strikes while it goes abandons its call again.
+        # Idempotent: a caller that is interrupted during its cleanup abandons its call again.
         call_slot, call.call_slot = call.call_slot, None
         if call_slot is None:
             if call in self._waiting:
@@ -274,35 +274,35 @@ class ClientSession:
         return call if call is not None and call.number == number and not call.abandoned else None
 
     def fail(self, call: PendingCall, error: Exception) -> None:
-        """It is undone, and its caller raises that."""
+        """Undoes the call, and makes its caller raise `error`."""
         self.abandon(call)
         call.error = error
         self._settle(call)
 
     def refuse(self, error: Exception) -> None:
-        """The group will not have us: whoever waits for the session should know, as long as there is none to save."""
+        """The group rejects this client: fails the calls that wait for the session to open."""
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             call.error = error
             self._settle(call)
 
     def detach(self, target: Target) -> None:
-        """No proxy stands for `target` any more."""
+        """Releases the handle of a target whose last proxy is gone."""
         handle = self.handles.pop(target, None)
         if handle is not None:
             if target in self._unproved and not any(target in (call.target, *call.others) for call in self.pending):
-                del self._unproved[target]  # else a call that may be said again has to find it attached
+                del self._unproved[target]  # else a resent call still needs the attachment
             self._say_unanswered(wire.Detach(self.id, handle))
 
     def _attach(self, target: Target) -> None:
         if target in self.handles:
             return
         handle = next(self._handle_numbers)
-        said = attach(self.id, handle, target)  # without a connection, too: what can't be said fails its caller
+        said = attach(self.id, handle, target)  # even without a connection, to check that it can be encoded
         if self._ready is not None:
             self._ready.append(said)
         self._unproved[target] = handle
-        self.handles[target] = handle  # only now may others use it: their calls must come after the attachment
+        self.handles[target] = handle  # last: other threads' calls must follow the attachment
 
     def _undo(self, call_slot: CallSlot, call: PendingCall) -> None:
         call_slot.unacknowledged = 0
@@ -324,8 +324,8 @@ class ClientSession:
     # --- one thread: the connection ---
 
     def connected(self, outbox: deque[bytes], nonce: bytes, now: float) -> None:
-        """A replica has accepted us. What is to be said on this connection goes into `outbox`, framed; `nonce` is a
-        fresh one, for when the session has to be opened (anew).
+        """Starts on a connection whose handshake is done. Frames to send are appended to `outbox`. `nonce` is a fresh
+        one, in case the session has to be opened.
         """
         assert not self.over
         self.disconnected()
@@ -339,23 +339,23 @@ class ClientSession:
         self._ready = self._outbox = None
 
     def close(self) -> None:
-        """We are done: the group is told, if it can be; what is pending is lost."""
+        """Ends the session, and tells the group if it is connected. Pending calls are lost."""
         self._leave(State.CLOSED, "this client closed it")
 
     def close_at_end(self) -> None:
-        """From here on the end of the connection is the end of the session: the process is exiting."""
+        """Asks the group to end the session when the connection ends, because the process is exiting."""
         self._acknowledge()  # or the last item that each thread has taken would go back to its queue
         self._say(wire.CloseAtEnd(self.id))
 
     def step(self, message: wire.Message, now: float) -> None:
-        """A replica's word about this session. Late and repeated ones do nothing, nor do those about other sessions.
+        """Handles a message from a replica. Late and repeated ones are ignored, as are those for other sessions.
 
         Raises:
-            ProtocolError: it means nothing. Nothing was changed by it, and the connection is of no more use.
+            ProtocolError: the message is invalid. It has changed nothing, and the connection must be dropped.
 
         """
         if type(message) is wire.Reply and self.runs(now):
-            self._replied(message, now)  # time alone changes nothing for it while the lease runs
+            self._replied(message, now)  # no `tick`: it would change nothing for a reply
             return
         self.tick(now)
         if self.over:
@@ -383,7 +383,7 @@ class ClientSession:
                 self._end(State.LOST, "the group has ended it")
 
     def tick(self, now: float) -> None:
-        """Time has passed. Any time; idempotent."""
+        """Expires due calls, checks the lease, and sends a keepalive if one is due. Idempotent."""
         while self._dated and self._dated[0].due <= now:
             if not (call := self._dated.popleft()).sent:
                 self.withdraw(call)
@@ -404,12 +404,12 @@ class ClientSession:
 
     @property
     def ready(self) -> bool:
-        """Whether the group has taken this session up on the present connection."""
+        """Whether the group has accepted this session on the current connection."""
         return self._ready is not None
 
     @property
     def pending(self) -> list[PendingCall]:
-        """The calls that wait for an answer, in turn."""
+        """The calls that wait for an answer, in the order of `turn`."""
         calls = [
             *self._waiting,
             *(call for call_slot in self._call_slots.all() if (call := call_slot.pending) is not None),
@@ -417,17 +417,17 @@ class ClientSession:
         return sorted(calls, key=lambda call: call.turn)
 
     def _take_up(self, now: float) -> None:
-        """The group knows us on this connection: all that may have been lost with the former one is said again."""
+        """The group has accepted the session on this connection: resends all that may have been lost with the last."""
         if (outbox := self._outbox) is None:
             return
         self._call_slots.repeated = self._call_slots.is_waiting()
         for target, handle in self._unproved.items():
             outbox.append(attach(self.id, handle, target))
-        # Before anybody else finds the way out: who said that goes on already, and may say what builds on it.
+        # These go out before `_ready` is set: their callers are running, and may make calls that depend on them.
         left = dict.fromkeys(self._call_slots.left())
         for call_slot in left:
             outbox.extend(message_checks.again(self.id, call_slot))
-        # Opened before the call slots are read: a call published after that finds the way out by itself.
+        # Set before the call slots are read: a call that is published later is sent by its own thread.
         self._ready = outbox
         for call_slot in self._call_slots.all():
             if call_slot not in left:
@@ -456,7 +456,7 @@ class ClientSession:
             for target in (call.target, *call.others):
                 self._unproved.pop(target, None)
             if self.handles.get(call.target) == message_checks.unattached(reply):
-                del self.handles[call.target]  # there may be room when it is called again
+                del self.handles[call.target]  # the next call attaches it again, when there may be room
         heard_before = call.parked_at is not None
         self._hear(call, reply, now)
         if call.settled:

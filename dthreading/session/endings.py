@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What becomes of an operation when its session ends: the table, which everything else reads. The only place of that
-promise, together with which row each `CallPolicy` stands in.
+"""The table of what each kind of operation returns or raises when its session ends. Each `CallPolicy` names its row.
 
-`before`: its session had ended before it left this process, or what it builds on (the outer hold of an RLock, the turn
-to run a barrier's action) was given in one that had. `during`: it may have been on its way. What ends after the answer
-is the `before` of whatever uses that answer next.
+`before`: the session ended before the call left this process, or the call depends on a grant of a session that has
+ended (the outer hold of an RLock, the turn to run a barrier's action). `during`: the call may have been in flight. A
+session that ends after the answer is the `before` case of the next call that uses the answer.
 """
 
 from enum import Enum
@@ -16,7 +15,7 @@ __all__ = ["ACTS", "CHANGES", "GATHERS", "TAKES", "USES", "Ending", "OnLost", "l
 
 
 class OnLost(Enum):
-    """What its caller gets."""
+    """What the caller gets."""
 
     RETRY = "asked again in a new session: nothing that it took has survived the old one"
     LOCK_LOST = "raises LockLost: what was held is gone"
@@ -25,7 +24,7 @@ class OnLost(Enum):
 
 
 class Ending(NamedTuple):
-    """One row."""
+    """One row of the table."""
 
     before: OnLost
     during: OnLost
@@ -44,7 +43,7 @@ ACTS: Final = Ending(before=OnLost.BROKEN, during=OnLost.BROKEN)
 
 
 def loss(how: OnLost, what: str, why: str) -> Exception:
-    """What is raised of the operation `what`, whose session ended for that reason."""
+    """The exception for the operation `what`, whose session ended for the reason `why`."""
     assert how is not OnLost.RETRY
     match how:
         case OnLost.LOCK_LOST:

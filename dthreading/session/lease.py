@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long the client may believe that its session lives, by its own clock. Reads no clock: `now` is handed in.
+"""The client's view of its lease: how long it may assume that its session is alive. Reads no clock itself.
 
-A lease counts from when the last acknowledged keepalive was *sent*, the leader counts from when it came, a bit later,
-and the margin covers clocks of different rates. So the client knows of a loss before the group gives anything away.
+The client counts from when the last acknowledged keepalive was *sent*, and the leader from when it arrived. A margin
+covers clocks of different rates. So the client knows of a loss before the group gives anything away.
 
-A process that has stood still over the end of its lease could know nothing in time, and the group may have spared its
-session. That lease is *in doubt* for a moment: not to be relied on, and renewed by a keepalive that is acknowledged.
+A process that was suspended past the end of its lease could not renew it, and the group may have spared its session.
+Such a lease is briefly *in doubt*: it is not relied on, but an acknowledged keepalive still renews it.
 """
 
 from __future__ import annotations
@@ -19,16 +19,18 @@ CLOCK_RATE_MARGIN: Final = 0.01
 """How far apart the rates of two clocks may be: NTP slews by at most 0.05 %, bare crystals by far less than 1 %."""
 
 LEASE_MARGIN_S: Final = 0.05
-"""Taken off every lease besides: the leader looks at its deadlines once a tick, and reads its clock in milliseconds."""
+"""A fixed margin on top: the leader checks its deadlines once a tick, and reads its clock in milliseconds."""
 
 KEEPALIVES_PER_LEASE: Final = 3
-"""Two may be lost on the way before the third finds the lease over."""
+"""Two may be lost before the lease expires."""
 
 JEOPARDY_PART: Final = 0.5
-"""The part of a lease without an acknowledged keepalive after which it is in danger: the second one is overdue then."""
+"""The part of a lease without an acknowledged keepalive after which it is in jeopardy: the second one is overdue."""
 
 LAST_PART: Final = 0.1
-"""Who looks at the clock before the danger, and next when only so much of the lease is left, has stood still."""
+"""A process was suspended if one `observe` comes before jeopardy, and the next with only this part of the lease
+left.
+"""
 
 
 class State(Enum):
@@ -42,11 +44,11 @@ class State(Enum):
 
 
 class Lease:
-    """One session's lease. `valid` may be asked by any thread; the rest belongs to the thread that serves the session.
+    """One session's lease. Any thread may call `valid`; the rest is for the thread that serves the session.
 
     Args:
         ttl_s: the lease that the group granted.
-        since: when the word that opened the session was first sent.
+        since: when the session's `Open` was first sent.
         doubt_s: how long it may be in doubt.
 
     """
@@ -63,7 +65,7 @@ class Lease:
         self.keepalive_at = since
         self._beats: dict[int, float] = {}
         self._expired = False
-        """Invariant: once True, always. Whoever reads on the clock that the lease is over sets it, from any thread."""
+        """Invariant: never reset. Set by any thread that finds the deadline passed."""
         self._doubt_s = doubt_s
         self._looked = self._doubt_until = since
         self._heard(since)
@@ -73,7 +75,7 @@ class Lease:
         self._jeopardy_at = sent + self.ttl_s * JEOPARDY_PART
 
     def valid(self, now: float) -> bool:
-        """False is final: a late acknowledgement revives nothing, not even one that another thread is just reading."""
+        """False is final: a late acknowledgement does not revive it, even one that another thread is handling now."""
         if self._expired:
             return False
         if now >= self._deadline:
@@ -82,15 +84,15 @@ class Lease:
         return True
 
     def runs(self, now: float) -> bool:
-        """As `valid`, but False decides nothing."""
+        """As `valid`, but it does not mark the lease as expired."""
         return now < self._deadline and not self._expired
 
     def in_doubt(self, now: float) -> bool:
-        """Whether its time is up, and the group is still to be asked. `valid` ends the doubt, and the lease."""
+        """Whether the deadline has passed but the group may still renew it. A call of `valid` expires it for good."""
         return now >= self._deadline and not self._expired and (self._stood_still(now) or now < self._doubt_until)
 
     def look(self, now: float) -> None:
-        """The serving thread runs."""
+        """Notes that the serving thread is running, to detect when the process was suspended."""
         if self._stood_still(now):
             self._doubt_until = now + self._doubt_s
         self._looked = now
@@ -105,18 +107,18 @@ class Lease:
 
     @property
     def unanswered(self) -> bool:
-        """Whether the answer to a keepalive may be on its way."""
+        """Whether a keepalive is unanswered."""
         return bool(self._beats)
 
     def next_beat(self, now: float) -> int:
-        """The number of a keepalive that is sent now."""
+        """Records that a keepalive is sent now, and returns its number."""
         self.beat += 1
         self._beats[self.beat] = now
         self.keepalive_at = now + self.ttl_s / KEEPALIVES_PER_LEASE
         return self.beat
 
     def acknowledged(self, beat: int, now: float) -> bool:
-        """A keepalive was acknowledged. False: it is unknown (a copy), or it came too late."""
+        """Renews the lease for an acknowledged keepalive. False: it is unknown (a duplicate), or came too late."""
         sent = self._beats.get(beat)
         if sent is None or not (self.in_doubt(now) or self.valid(now)):
             return False
@@ -125,6 +127,6 @@ class Lease:
         return True
 
     def next_at(self, now: float, *, sending: bool) -> float:
-        """When something changes by time alone: a keepalive is due (where one can be sent), or danger, or the end."""
+        """The time of the next event: a keepalive (if `sending`), jeopardy, or expiry."""
         next_at = max(self._deadline, self._doubt_until) if now >= self._jeopardy_at else self._jeopardy_at
         return min(next_at, self.keepalive_at) if sending else next_at

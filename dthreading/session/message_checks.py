@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is looked at besides the types of a word's fields: may we say it, and does what a replica says mean anything.
+"""Builds the frames that a session sends, checked against the wire's limits, and validates the replies that it gets.
 
-A replica ends a connection on which a frame comes that it does not take, and a session says again on the next one all
-that was not answered. So such a frame would end one connection after the other, and nobody of this process would be
-served any more. It has to be its caller's error, before it is kept or sent.
+A replica drops a connection that carries a frame it rejects, and the session resends unanswered calls on the next
+connection. One such frame would break every connection of this process in turn. So it must fail in its caller, before
+it is stored or sent.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ assert TAGS[_ATTACH_TAG] is wire.Attach
 assert TAGS[_ACKNOWLEDGE_TAG] is wire.Acknowledge
 
 _TTL_MS_MAX: Final = 1 << 53
-"""More than any group grants, and few enough to be counted in a float."""
+"""More than any group grants, and small enough to be exact in a float."""
 
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
@@ -39,11 +39,11 @@ _UNQUESTIONED_BYTES: Final = min(COMMAND_BYTES_MAX, ELEMENTS_MAX)
 
 
 def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
-    """The frame of a message with a caller's values in it, its tag first. `sure`: they nest no deeper than they may.
+    """Frames a message that contains a caller's values, tag first. `shallow`: they are known not to nest too deeply.
 
     Raises:
-        LimitExceeded: no replica would take it.
-        TypeError: and UnicodeEncodeError: something in it cannot travel.
+        LimitExceeded: a replica would reject it.
+        TypeError: or UnicodeEncodeError: a value cannot be encoded.
 
     """
     body = pack_call(fields)
@@ -53,7 +53,7 @@ def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
     if size > COMMAND_BYTES_MAX:
         raise LimitExceeded(f"a call of {size} bytes; COMMAND_BYTES_MAX = {COMMAND_BYTES_MAX} is the most")
     if not sure or size > ELEMENTS_MAX:
-        # As a replica would look at it; what is shorter cannot have too many elements.
+        # Decode it as a replica would. A shorter message cannot have too many elements.
         try:
             decode_undisturbed(body)
         except ProtocolError as error:
@@ -62,17 +62,17 @@ def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
 
 
 def attach(session: int, handle: int, target: Target) -> bytes:
-    """From here on that handle means the target."""
+    """An `Attach` that binds `handle` to `target`."""
     return word((_ATTACH_TAG, session, handle, *target.described()), sure=False)
 
 
 def arrival(session: int, call_slot: int, number: int) -> bytes:
-    """The answer to that call is here."""
+    """An `Acknowledge` of the answer to one call."""
     return frame(pack_call((_ACKNOWLEDGE_TAG, session, ((call_slot, number),))))
 
 
 def again(session: int, call_slot: CallSlot) -> list[bytes]:
-    """What is said again of that call slot on another connection."""
+    """The frames to resend for this call slot on a new connection."""
     said: list[bytes] = []
     if call_slot.undo is not None:
         said.append(_withdraw(session, call_slot.index, call_slot.undo, undo=True))
@@ -81,7 +81,7 @@ def again(session: int, call_slot: CallSlot) -> list[bytes]:
         call.sent = True
         said.append(call.frame)
         if call.withdrawn:
-            # After its call, never instead of it: a Condition.wait that was not seen has not given up the lock.
+            # After the call, never instead of it: a Condition.wait that never arrived has not released the lock.
             said.append(_withdraw(session, call_slot.index, call, undo=False))
     return said
 
@@ -91,24 +91,24 @@ def _withdraw(session: int, call_slot: int, call: PendingCall, *, undo: bool) ->
 
 
 def check_opened(opened: wire.Opened) -> None:
-    """Raises ProtocolError for a session or a lease that cannot be."""
+    """Raises ProtocolError for an impossible session id or lease."""
     if opened.session < 1 or not 0 < opened.ttl_ms <= _TTL_MS_MAX:
         raise ProtocolError("it has opened a session that cannot be")
 
 
 def check_reply(reply: wire.Reply) -> None:
-    """Raises ProtocolError for a reply that means nothing."""
+    """Raises ProtocolError for an invalid reply."""
     if not is_sound(reply):
         raise ProtocolError("it has sent a reply that means nothing")
 
 
 def is_forbidden(reply: wire.Reply) -> bool:
-    """Whether our grant does not include the object: then it was not attached either."""
+    """Whether our grant does not cover the object, in which case it was not attached either."""
     return reply.status == wire.Status.ERROR and reply.value[0] == "not_allowed"
 
 
 def unattached(reply: wire.Reply) -> int:
-    """The handle that was refused because there are too many objects already; 0: that is not what it says."""
+    """The handle that was refused because the group has too many objects; 0 for any other reply."""
     if reply.status != wire.Status.ERROR or reply.value[0] != "limit":
         return 0
     details = reply.value[2]
@@ -116,7 +116,7 @@ def unattached(reply: wire.Reply) -> int:
 
 
 def is_sound(reply: wire.Reply) -> bool:
-    """False: it has no known status, or a value that does not fit that status."""
+    """Whether its status is known, and its value fits the status."""
     status = reply.status
     if status == _OK:
         return True

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What becomes of a call that is not answered in time, or not in its session: decisions, which its caller carries out.
+"""Deadlines of calls, and what a caller does when its call times out or its session is lost.
 
-The answers follow from the call's policy, from whether it may have left this process, and from the clock; nothing else.
+Each decision depends only on the call's policy, on whether it may have been sent, and on the time.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ __all__ = ["Deadline", "Fate", "lost_by", "when_late", "when_lost"]
 
 
 class Fate(Enum):
-    """What its caller does."""
+    """What the caller does next."""
 
-    WITHDRAW = "asks the group to end it, and waits for the verdict"
-    LEAVE = "goes on without a verdict, as if it had waited in vain, and leaves an undo behind"
-    STAY = "waits on, for the answer or the end of its session: it may have happened, and could not be undone"
-    UNREACHABLE = "raises GroupUnreachable: nobody has answered for one lease"
-    AGAIN = "asks it again in a new session"
-    VAIN = "has waited in vain: False, or the error that its policy has for that"
-    LOST = "raises what its policy says of the loss of a session"
+    WITHDRAW = "asks the group to end the call, and waits for the final answer"
+    LEAVE = "returns as after a timeout, without a final answer, and has the call undone"
+    STAY = "keeps waiting for the answer or the end of the session: the call may have happened, and cannot be undone"
+    UNREACHABLE = "raises GroupUnreachable: no replica has answered for one lease"
+    AGAIN = "retries in a new session"
+    VAIN = "has timed out: returns False, or raises the error that the policy names"
+    LOST = "raises what the policy specifies for a lost session"
 
 
 class Deadline:
-    """When a call stops waiting, in the time of the client's clock. It never restarts, whatever wakes the waiter, and
-    whichever session the call is asked in; and `patience` is had once, for the way there and back.
+    """When a call stops waiting, by the client's clock. It is not restarted by a wake-up or by a retry in a new
+    session, and `patience` is allowed once, for the whole round trip.
     """
 
     __slots__ = ("_due", "last", "timeout")
@@ -39,18 +39,18 @@ class Deadline:
     def __init__(self, timeout: float, patience: float, now: float) -> None:
         self.timeout = timeout
         self.last = now + timeout + patience
-        """Whoever can go without a verdict waits for none after that."""
+        """After this, a call that may go without a final answer stops waiting for one."""
         self._due: float | None = None
 
     def at(self, call: PendingCall) -> float:
-        """`timeout` after it was first heard to be parked; until then the way there is allowed `patience` more."""
+        """`timeout` after the call was first reported parked, but no later than `last`."""
         if self._due is None and call.parked_at is not None:
             self._due = min(call.parked_at + self.timeout, self.last)
         return self.last if self._due is None else self._due
 
     def left(self, call: PendingCall, now: float) -> float:
-        """For how long it may still wait. One that waits for nothing is given up when nobody answers; whoever comes far
-        too late to see that has stood still himself, and counts from now on.
+        """The seconds that the call may still wait. For a call that never parks, the deadline only detects a silent
+        group. If it is missed by far, this process was suspended, and the count starts again.
         """
         left = self.at(call) - now
         if call.policy.parks or left > -self.timeout / 2:
@@ -60,8 +60,8 @@ class Deadline:
 
 
 def when_late(call: PendingCall, *, over: bool) -> Fate:
-    """Its time is up, and it has no answer. `over`: nor has it a session, by the clock, though nobody may have noticed
-    yet, as after a long sleep of this process.
+    """Decides for a call that has timed out. `over`: its session has expired by the clock too, perhaps unnoticed so
+    far, as after a long suspension of this process.
     """
     policy = call.policy
     if over:
@@ -75,7 +75,7 @@ def when_late(call: PendingCall, *, over: bool) -> Fate:
 
 
 def when_lost(call: PendingCall, *, late: bool) -> Fate:
-    """Its session has ended before it was answered. `late`: its time is up as well."""
+    """Decides for a call whose session ended before it was answered. `late`: it has timed out as well."""
     if _on_lost(call) is not OnLost.RETRY:
         return Fate.LOST
     if not late:
@@ -84,7 +84,7 @@ def when_lost(call: PendingCall, *, late: bool) -> Fate:
 
 
 def lost_by(call: PendingCall) -> Exception:
-    """What is raised of a call whose fate is LOST."""
+    """The exception for a call whose fate is LOST."""
     why = call.session.why_over if call.session is not None else ""
     return loss(_on_lost(call), f"{call.operation} of {call.target}", why or "its lease has ended")
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a session begins: it ends its predecessor first, and is opened then.
+"""Opens a session, after closing the client's previous one.
 
-A client may have lost a session that the group still believes in, since the group was away for as long, or the client's
-clock is ahead. What that session asked for would still count: a party of a barrier, a place in a line. So the next one
-speaks for the former (`Resume`, whose nonce nobody else knows), closes it, and is opened behind that in the log. What
-the former's callers have taken out of queues they still have, so that is said before its end, or it would come back.
+A client may have lost a session that the group still considers alive, because the group was down for as long, or the
+client's clock is fast. That session's requests would still count, as a party of a barrier or a place in a wait queue.
+So the new session resumes the old one (only this client knows its nonce), closes it, and is opened behind that in the
+log. Items that the old session took from queues are acknowledged before it is closed, or they would be put back.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class Opening:
     """From the first connection until the group has answered `Opened`.
 
     Args:
-        ttl_ms: the lease that is asked for.
-        namespace: where its programs' names live.
-        label: says to people who this is.
-        former: how the client's last session began, which is over.
-        taken: (call_slot, number) of the last answers whose items its callers have.
+        ttl_ms: the requested lease.
+        namespace: the namespace of the program's names.
+        label: identifies this client to operators.
+        former: the `Opening` of the client's previous session, which is over.
+        taken: returns (call slot, number) of the last answers whose items were delivered.
 
     """
 
@@ -42,24 +42,24 @@ class Opening:
         self.session = 0
         """The id that the group has given it."""
         self.nonce = b""
-        """The session's own, once it was asked for."""
+        """The session's nonce, once `Open` was sent."""
         self.since = 0.0
-        """When that was asked first: the lease counts from there."""
+        """When `Open` was first sent: the lease counts from then."""
         self._ttl_ms = ttl_ms
         self._namespace = namespace
         self._label = label
         self._taken = taken
         self._former = former if former is not None and former.session else None
-        """Until the group has said that it is no more: a connection may take its end with it."""
+        """Kept until the group confirms its end: a `Close` may be lost with a connection."""
         self._fresh = b""
 
     def connected(self, fresh: bytes, now: float) -> wire.ToReplica:
-        """The first word on a new connection; `fresh` is a nonce for a session."""
+        """Returns the first message for a new connection. `fresh` is an unused nonce."""
         self._fresh = fresh
         return self._open(now) if self._former is None else wire.Resume(self._former.session, self._former.nonce)
 
     def heard(self, message: wire.Resumed | wire.Ended, now: float) -> tuple[wire.ToReplica, ...]:
-        """The group's word on the former session, and what is to be said then."""
+        """Handles the group's answer about the previous session, and returns the messages to send next."""
         if self._former is None or message.session != self._former.session:
             return ()
         if type(message) is wire.Resumed:
@@ -68,19 +68,19 @@ class Opening:
         return (self._open(now),)
 
     def end(self) -> tuple[wire.ToReplica, ...]:
-        """What ends this session for the group."""
+        """The messages that close this session."""
         taken, end = self._taken(), wire.Close(self.session)
         return (wire.Acknowledge(self.session, taken), end) if taken else (end,)
 
     def refused(self) -> bool:
-        """The connection ends in a refusal. True: that was about the former session alone, which is not ours (any
-        more), as in a group that was made anew; so it is left to itself.
+        """The group has rejected the connection. True: that concerned only the previous session, which is not ours any
+        more (the group was recreated, say), and is now forgotten.
         """
         former, self._former = self._former, None
         return former is not None
 
     def _open(self, now: float) -> wire.Open:
-        # A session counts its lease from its first Open: one sent too long ago would be born in jeopardy.
+        # The lease counts from the first Open, so after half a lease the session would start in jeopardy.
         if not self.nonce or now - self.since > self._ttl_ms / 2000:
             self.nonce, self.since = self._fresh, now
         return wire.Open(self.nonce, self._ttl_ms, self._namespace, self._label)
