@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection import long_waits, one_way_calls, reader
 from dthreading.connection.dialer import STUCK_S
-from dthreading.connection.os_calls import check_room, monotonic, never_asleep, sleep
+from dthreading.connection.os_calls import NEVER, check_room, monotonic, never_asleep, sleep
 from dthreading.connection.service import Service
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
 from dthreading.session import (
@@ -368,7 +368,7 @@ class Client:
                 self._service.abandon(call)
                 return False
         self._service.withdraw(call)
-        until = deadline.last if call.policy.patience else float("inf")
+        until = deadline.last if call.policy.patience else NEVER
         while not call.settled:
             left = until - self._clock()
             if left <= 0:

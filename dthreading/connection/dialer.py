@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from dthreading.connection import deadlock_reports
 from dthreading.connection.link import LAST_S, Link
 from dthreading.connection.notifier import logger
-from dthreading.connection.os_calls import monotonic, sleep
+from dthreading.connection.os_calls import NEVER, monotonic, sleep
 from dthreading.connection.thread_ids import stands
 from dthreading.errors import (
     DThreadingError,
@@ -113,7 +113,7 @@ class Dialer:
         self._sessions: set[int] = set()
         """The ids of all sessions so far."""
         self._give_up_at = 0.0
-        self._look_at = float("inf")
+        self._look_at = NEVER
         """When to check whether the peer's machine is alive."""
         self._attempt_s = self._attempt_s_near = max(ATTEMPT_S_MIN, min(lease / 6, ATTEMPT_S_MAX))
         self._graves: deque[tuple[float, Link]] = deque()
@@ -125,7 +125,7 @@ class Dialer:
 
     def next_at(self, session: ClientSession | None) -> float:
         """When `tick` is due."""
-        due = float("inf")
+        due = NEVER
         if self._dialing is not None or (
             self.link is not None and session is not None and session.state is State.JEOPARDY
         ):
@@ -143,7 +143,7 @@ class Dialer:
         self._bury(now)
         if self.current is None and session is not None and not session.over and now >= self._finder.dial_at():
             self._dial(session, now)
-        self._look_at = float("inf")
+        self._look_at = NEVER
         if self.link is not None and self.link.watched:
             self._look_at = now + (dead_peers.LOOK_S if session is not None and session.lent() else dead_peers.PROBE_S)
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dthreading.connection import embedded, embedded_start, resolve
 from dthreading.connection.client_credentials import read_identity, read_spare, wants_certificate
 from dthreading.connection.group_check import GroupCheck
-from dthreading.connection.os_calls import run_beside
+from dthreading.connection.os_calls import NEVER, run_beside
 from dthreading.connection.server_rotation import Route
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from dthreading.wire.messages import Welcome
 
 __all__ = ["Finder"]
-
-NEVER: Final = float("inf")
 
 LOOK_UP_S: Final = 2.0
 """How long one lookup delays the other servers: as long as a replica that does not answer (see `dialer`)."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from typing import Any, Final
 
 __all__ = [
+    "NEVER",
     "Descriptor",
     "Pipe",
     "Thread",
@@ -46,6 +47,9 @@ never_asleep: Final[Callable[[], float]] = (
     monotonic if SLEEPLESS_CLOCK is None else functools.partial(time.clock_gettime, SLEEPLESS_CLOCK)
 )
 """A clock that goes on while the machine is suspended."""
+
+NEVER: Final = float("inf")
+"""A time that no clock reaches."""
 
 Thread: Final = threading.Thread
 _start_new_thread: Final = _thread.start_new_thread

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from dthreading.connection.os_calls import NEVER
 from dthreading.connection.os_calls import poll as new_poll
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_undisturbed
@@ -212,26 +213,15 @@ def give_up(call: PendingCall) -> bool:
 # --- the service thread ---------------------------------------------------------------------------------------------
 
 
-def tell(news: list[PendingCall], refused: Callable[[PendingCall], None]) -> None:
-    """Wakes those who wait for what the session has heard; `refused` hears of calls that nobody waits for."""
-    calls = news.copy()
-    news.clear()
-    for call in calls:
-        if call.unwaited:
-            refused(call)
-        elif call.wake.locked():
-            call.wake.release()
-
-
 class Reader:
     """Decides whether the service thread reads, or leaves that to callers."""
 
     def __init__(self) -> None:
-        self._answered_at = float("-inf")
-        self._crowded_until = float("-inf")
+        self._answered_at = -NEVER
+        self._crowded_until = -NEVER
         self._crowd_s = CROWD_S
         self._turns = 0
-        self._since = float("-inf")
+        self._since = -NEVER
         """When callers were last seen to make progress."""
 
     def reads(self, link: Link, session: ClientSession | None, now: float) -> bool:

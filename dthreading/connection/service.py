@@ -4,28 +4,33 @@
 Other threads reach it through containers with atomic operations, and a wake-up. It writes to a `Link`, and wakes a
 caller by releasing that caller's lock. It sleeps until the next deadline: an idle client wakes only for keepalives, and
 once a second to check on a replica on another machine. The decisions are in `session`, `dialer` and `reader`.
+
+At interpreter shutdown no thread can be started, or all but one are frozen. Callers then take the turns themselves
+(`serve`), as they do for calls that are made inside the service thread (see `Client._stand_in`).
 """
 
 from __future__ import annotations
 
 import _thread
+import contextlib
 import os
 import select
+import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.connection import reader
+from dthreading.connection import notifier, reader
 from dthreading.connection.dialer import Dialer
 from dthreading.connection.discovery import Finder
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
+from dthreading.connection.os_calls import NEVER, Thread, check_threads, monotonic, sleep
 from dthreading.connection.os_calls import poll as new_poll
-from dthreading.connection.os_calls import sleep
 from dthreading.connection.presence_file import present_nonce
 from dthreading.connection.service_errors import ServiceErrors
-from dthreading.connection.service_thread import NEVER, Served
 from dthreading.connection.session_events import Reporter
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.connection.waker import Waker
+from dthreading.errors import GroupUnreachable
 from dthreading.session import Carrier, ClientSession, PendingCall, Target
 from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
@@ -52,24 +57,32 @@ CONFIRM_S: Final = 0.001
 WATCHED_DOUBT_S: Final = 0.2
 """How long a lease may be in doubt if `on_lost` is set: its user wants work to stop when the lock is gone."""
 
+OTHERS_TURN_S: Final = 0.05
+"""How long a caller sleeps while another caller serves, before it checks whether that one has left."""
+
+LAST_CALLS_S: Final = 10.0
+"""The total time for calls once only one thread is left at shutdown. An unreachable group, or a lock that a stopped
+thread holds, must not keep the process alive for ever.
+"""
+
 
 def _luck() -> float:
     """A random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
     return int.from_bytes(os.urandom(4), "big") / 2**32
 
 
-class Service(Served):
+class Service:
     """One client's connection to its group, and the thread that serves it once `start` was called.
 
     Args:
         settings: the servers, and the lease to request.
         label: identifies this client to operators.
         clock: returns seconds; see `client._clock_for`.
+        threaded: False: there is no thread, and callers serve themselves.
 
     """
 
     def __init__(self, settings: Settings, label: str, clock: Callable[[], float], *, threaded: bool = True) -> None:
-        super().__init__(settings.lease, threaded=threaded)
         self.session: ClientSession | None = None
         """The current session. Any thread may read it, and call its any-thread methods."""
         self.closing = False
@@ -98,6 +111,29 @@ class Service(Served):
         """Each gives a kept lock back."""
         self._opened: deque[Any] = deque()
         """The locks of threads that wait for a session to open."""
+        # Which thread serves:
+        self.stopped = False
+        """There are no more turns."""
+        self.threaded = threaded
+        self.ident = 0
+        """The thread that serves; 0: none yet, or none any more, since the system reuses idents."""
+        self.starting: list[threading.Thread] = []
+        """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
+        self.turning = False
+        """Whether that thread is inside `turn`, which is not reentrant."""
+        self.aside: Callable[[], None] | None = None
+        """Called once a turn if an inner client shares this thread: see `Client._stand_in`."""
+        self.ended = _thread.allocate_lock()
+        """Released when the thread exits."""
+        self.ended.acquire()
+        self.started = False
+        """Whether the thread was started."""
+        self._serving = _thread.allocate_lock()
+        """Held by the caller that is in `serve`."""
+        self._served_until = NEVER
+        """When callers stop serving themselves, after `take_over`."""
+        self._claim = _thread.allocate_lock()
+        """Taken by the one thread that serves, or by `stop` if none does."""
 
     # --- any thread ---
 
@@ -172,13 +208,95 @@ class Service(Served):
                 self.wake()
         return True
 
-    # --- the service thread ---
+    # --- which thread serves ---
 
-    def stumbled(self, error: BaseException) -> None:
-        self._errors.one(error, self.session)
-        reader.tell(self._news, self._reporter.refused)
+    def start(self) -> None:
+        """Starts the thread unless it is running. An interrupt or two callers may start two: the second exits
+        at once.
+        """
+        if self.started or not self.threaded:
+            return
+        check_threads()
+        thread = Thread(target=self._run, name="dthreading-client", daemon=True)
+        self.starting.append(thread)
+        try:
+            thread.start()
+            self.started = thread.ident is not None  # else a test has patched `Thread.start` for now
+        except RuntimeError:
+            if threading.main_thread().is_alive():
+                raise
+            self.threaded = False  # interpreter shutdown: no more threads can be started
+        finally:
+            if thread.ident is None:
+                self._started(thread)
+
+    def take_over(self) -> None:
+        """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
+        program's last output may still take one of our locks.
+        """
+        if self.threaded:
+            self.threaded = self.turning = False
+            self.ident = 0
+            self.starting.clear()
+            self._served_until = monotonic() + min(self._settings.lease, LAST_CALLS_S)
+
+    def serve(self, call: PendingCall, most_s: float) -> None:
+        """Takes one turn in the caller's thread, of `most_s` seconds at most (-1: no limit).
+
+        Raises:
+            GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
+
+        """
+        left = self._served_until - monotonic()
+        if left <= 0:
+            raise GroupUnreachable(f"{call.operation} of {call.target}: the interpreter is shutting down")
+        if not self._serving.acquire(blocking=False):
+            call.wake.acquire(True, OTHERS_TURN_S)
+            return
+        former, self.ident = self.ident, _thread.get_ident()
+        try:
+            self.turn(min(most_s, left) if most_s >= 0 else left)
+        finally:
+            self.ident = former
+            self._serving.release()
+
+    def is_served_here(self) -> bool:
+        """Whether the calling thread is the service thread, or about to be."""
+        me = _thread.get_ident()
+        return me == self.ident or (bool(self.starting) and me in [thread.ident for thread in self.starting])
+
+    def _started(self, thread: threading.Thread) -> None:
+        """Removes it from `starting`. Both threads do so if the starter is interrupted just after the start."""
+        with contextlib.suppress(ValueError):
+            self.starting.remove(thread)
+
+    def _run(self) -> None:
+        self._started(threading.current_thread())
+        if not self._claim.acquire(blocking=False):
+            return
+        self.ident = _thread.get_ident()
+        try:
+            with notifier.by_another():
+                while not self.stopped:
+                    self._turn_safely()
+        finally:
+            self.ident = 0
+            self.ended.release()
+
+    def _turn_safely(self) -> None:
+        """No error may end the thread: nothing else would serve the callers."""
+        try:
+            self.turn()
+            if self.aside is not None:
+                self.aside()
+        except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
+            self._errors.recover(error, self.session)
+            self.wake_callers()
+
+    # --- one turn ---
 
     def turn(self, most_s: float = NEVER) -> None:
+        """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles input."""
         self.turning = True
         try:
             self._turn(most_s)
@@ -252,7 +370,7 @@ class Service(Served):
                 if self._news and link is not None and session is not None and self.threaded:
                     self._keeper.answered(link, session, now)
                     answers = answers and link.role.ours
-            reader.tell(self._news, self._reporter.refused)
+            self.wake_callers()
             now = self._clock()
             answers = answers and now < due and not self._requests
         self._pass_on(session)
@@ -272,10 +390,20 @@ class Service(Served):
     def _pass_on(self, session: ClientSession | None) -> None:
         """Writes the session's frames to the socket, and wakes the callers that have news."""
         self.dialer.flush(self._clock)
-        reader.tell(self._news, self._reporter.refused)
+        self.wake_callers()
         if self._opened and session is not None and session.id:
             while self._opened:
                 self._opened.popleft().release()
+
+    def wake_callers(self) -> None:
+        """Wakes the callers that the session has news for, and reports the errors of unwaited calls."""
+        calls = self._news.copy()
+        self._news.clear()
+        for call in calls:
+            if call.unwaited:
+                self._reporter.refused(call)
+            elif call.wake.locked():
+                call.wake.release()
 
     def _obey(self, now: float) -> None:
         asked = bool(self._requests)
@@ -318,7 +446,7 @@ class Service(Served):
         return session
 
     def _withdraw(self, call: PendingCall) -> None:
-        session = self._session_of(call)
+        session = call.session or self.session
         if session is not None:
             session.withdraw(call, call.policy.expired)
         elif not call.settled:
@@ -327,12 +455,9 @@ class Service(Served):
             self._news.append(call)
 
     def _abandon(self, call: PendingCall) -> None:
-        session = self._session_of(call)
+        session = call.session or self.session
         if session is not None:
             session.abandon(call)
-
-    def _session_of(self, call: PendingCall) -> Carrier | None:
-        return call.session if call.session is not None else self.session
 
     # --- shutdown ---
 
@@ -361,14 +486,15 @@ class Service(Served):
             self._ask(self._close, None)
             self.turn(0.0)
             self.dialer.close()
-        elif not self.claim.acquire(blocking=False):  # else no thread runs, and none will now
+        elif not self._claim.acquire(blocking=False):  # else no thread runs, and none will now
             self._ask(self._close, None)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()
 
     def say_goodbye(self, most_s: float) -> None:
         """Tells the group to end the session with the connection, and waits until that is sent."""
-        if self.closing or not self._is_up():
+        session = self.session
+        if self.closing or session is None or not session.ready:
             return
         said = _thread.allocate_lock()
         said.acquire()
@@ -391,10 +517,6 @@ class Service(Served):
             call.error, call.settled = error, True
             if not call.unwaited and call.wake.locked():
                 call.wake.release()
-
-    def _is_up(self) -> bool:
-        session = self.session
-        return session is not None and session.ready
 
     def _close(self, _: None) -> None:
         self.stopped = True

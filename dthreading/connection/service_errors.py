@@ -13,6 +13,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.notifier import complain, logger
+from dthreading.connection.os_calls import NEVER
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 if TYPE_CHECKING:
@@ -44,13 +45,13 @@ class ServiceErrors:
         self._dialer = dialer
         self._clock = clock
         self._pause_s = PAUSE_S_MIN
-        self._last_at = float("-inf")
+        self._last_at = -NEVER
         self._said: set[type[BaseException]] = set()
         self._never = _thread.allocate_lock()
         """Always locked: waiting for it is a sleep that cannot have been patched."""
         self._never.acquire()
 
-    def one(self, error: BaseException, session: ClientSession | None) -> None:
+    def recover(self, error: BaseException, session: ClientSession | None) -> None:
         """Handles an error that has ended a turn. Returns when the next turn is due, and never raises."""
         now = self._clock()
         if now - self._last_at > SETTLED_S:

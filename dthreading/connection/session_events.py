@@ -16,6 +16,7 @@ from dthreading.config import Lost
 from dthreading.connection import notifier
 from dthreading.connection.long_waits import LONG_S
 from dthreading.connection.notifier import logger
+from dthreading.connection.os_calls import NEVER
 from dthreading.session import ClientSession, PendingCall, State
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import Lifetime
@@ -52,12 +53,12 @@ class Reporter:
         self._known = State.NEW
         self._silent_since: float | None = None
         self._silence_told = False
-        self._over_at = float("inf")
+        self._over_at = NEVER
         """Since when there is no session."""
         self._tell_danger: Callable[..., None] = logger.warning
         self._untold: deque[Lost] = deque()
         """Losses not yet passed to `on_lost`, because no thread could be started."""
-        self.again_at = float("inf")
+        self.again_at = NEVER
         """When `report_silence` tries that again."""
 
     def report(self, session: ClientSession) -> None:
@@ -120,7 +121,7 @@ class Reporter:
         if session.over:
             self._over_at = min(self._over_at, now)
             return
-        over_at, self._over_at = self._over_at, float("inf")
+        over_at, self._over_at = self._over_at, NEVER
         if session.ready:
             if self._silence_told:
                 logger.info("a replica answers again")
@@ -178,4 +179,4 @@ class Reporter:
             except RuntimeError:  # too many threads
                 return
             self._untold.popleft()
-        self.again_at = float("inf")
+        self.again_at = NEVER

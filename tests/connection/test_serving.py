@@ -4,14 +4,16 @@
 from __future__ import annotations
 
 import threading
+import time
 
 import pytest
 
-from dthreading.connection import service_thread
-from dthreading.connection.service_thread import Served
+from dthreading.config import Settings
+from dthreading.connection import service
+from dthreading.connection.service import Service
 
 
-class Turns(Served):
+class Turns(Service):
     """Ends with its first turn."""
 
     def turn(self, most_s: float = 0.0) -> None:
@@ -27,8 +29,8 @@ class Interrupted(threading.Thread):
 
 
 def test_a_thread_whose_starter_was_interrupted_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_thread, "Thread", Interrupted)
-    served = Turns(1.0, threaded=True)
+    monkeypatch.setattr(service, "Thread", Interrupted)
+    served = Turns(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
     with pytest.raises(KeyboardInterrupt):
         served.start()
     assert served.ended.acquire(timeout=60)

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from dthreading import config
 from dthreading.config import Settings
-from dthreading.connection import reader, runtime
+from dthreading.connection import runtime
 from dthreading.connection.client import GIVE_WAY_S, Client
+from dthreading.connection.os_calls import NEVER
 from dthreading.connection.service import Service
-from dthreading.connection.service_thread import NEVER
 from dthreading.connection.thread_ids import rename
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives import process_records
@@ -251,7 +251,7 @@ class Process(SimulatedClient):
         self._let_woken_run()
 
     def _tell_news(self) -> None:
-        reader.tell(self._news, self._service._reporter.refused)
+        self._service.wake_callers()
         self._let_woken_run()
 
     def _let_woken_run(self) -> None:
