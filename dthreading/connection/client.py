@@ -22,8 +22,8 @@ from collections import deque
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.connection import long_waits, one_way_calls, reader
-from dthreading.connection.dialer import STUCK_S
+from dthreading.connection import long_waits, reader
+from dthreading.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading.connection.os_calls import NEVER, check_room, monotonic, never_asleep, sleep
 from dthreading.connection.service import Service
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
@@ -71,6 +71,14 @@ TOGETHER_MAX: Final = 256
 
 BYTES_MAX: Final = 1024 * 1024
 """The most bytes of those calls in flight: a keepalive would wait behind them."""
+
+AHEAD_MAX: Final = 256
+"""With this many calls in flight, `tell` declines. Each takes a call slot, which the replicas remember, so a program
+that reports ten thousand tasks in one loop has to slow down.
+"""
+
+RECONNECT_S: Final = 0.01
+"""How often `tell` checks on a call that found the connection gone."""
 
 BURST_S: Final = 0.0005
 """Calls launched within this time of each other are a burst, as when many tasks are woken at once."""
@@ -175,11 +183,6 @@ class Client:
                 raise
             if failures[0] is not _AGAIN:
                 raise failures.pop()  # a variable would form a reference cycle with the traceback
-
-    def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
-        """As `call`, for what has nothing to answer: does not wait. False: nothing was said, and it is to be asked."""
-        call = PendingCall(target, operation, arguments, policy, within=within)
-        return not self.closed and one_way_calls.say(self._service, call)
 
     def holds_are_valid(self, session: int) -> bool:
         """Whether that session is still valid. False is final."""
@@ -422,6 +425,32 @@ class Client:
 
     # --- calls that are not waited for at once
 
+    def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
+        """Sends a call that returns no value, without waiting. It reaches the group before this thread's next call; an
+        error is only logged. False: nothing was sent, and the caller has to use `call`.
+        """
+        service = self._service
+        session = service.session
+        if self.closed or session is None or not session.ready or session.lent() >= AHEAD_MAX:
+            return False
+        if service.ident == _get_ident() or _finalizing():
+            return False
+        call = PendingCall(target, operation, arguments, policy, within=within)
+        call.unwaited = True
+        try:
+            if not session.begin(call):
+                return False
+            link = service.dialer.link
+            if link is None or not link.flush(_tell_flags(link)) or link.broken is not None or link.unsent:
+                service.wake()
+            while call.noted and not call.settled:
+                sleep(RECONNECT_S)  # or this thread's next call could overtake it on the next connection
+        except BaseException:
+            service.interrupted(call)
+            service.abandon(call)
+            raise
+        return True
+
     def begin(
         self,
         target: Target,
@@ -649,6 +678,13 @@ _OK: Final = int(Status.OK)
 _ERROR: Final = int(Status.ERROR)
 _answer: Final = functools.partial(tuple.__new__, Answer)
 """Builds an `Answer` from a pair without the Python-level `__new__` of a NamedTuple."""
+
+
+def _tell_flags(link: Link) -> int:
+    """The thread's next call nearly always follows at once, so the kernel holds this one back and both share a sync of
+    the log. If none follows, the service thread sends it when it takes the read role back; so not while it has that.
+    """
+    return NO_SIGNAL if link.role.ours else NO_HURRY
 
 
 def _clock_for(settings: Settings) -> Callable[[], float]:

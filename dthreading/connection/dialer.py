@@ -11,7 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection import deadlock_reports
-from dthreading.connection.link import LAST_S, Link
+from dthreading.connection.link import LAST_S, STUCK_S, Link
 from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import NEVER, monotonic, sleep
 from dthreading.connection.thread_ids import stands
@@ -55,11 +55,6 @@ ATTEMPT_S_FAR: Final = 10.0
 
 GRAVE_S: Final = 60.0
 """After this, a dropped connection is closed even if a stuck thread still uses it."""
-
-STUCK_S: Final = 1.0
-"""A thread that has been in one write for this long is stuck, and the client reconnects. (A hundred busy threads may
-keep it from the GIL for half of that.)
-"""
 
 
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:

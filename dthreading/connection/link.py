@@ -13,13 +13,14 @@ from __future__ import annotations
 import _thread
 import contextlib
 import os
+import select
 import socket
+import threading
 from collections import deque
 from errno import errorcode
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.os_calls import Descriptor, raised
-from dthreading.connection.read_role import ReadRole
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth import UNIX, Binding, Connector, refusal
 from dthreading.wire.codec import decode, encode
@@ -30,16 +31,24 @@ from dthreading.wire.platforms import IS_POSIX, SO_COOKIE
 from dthreading.wire.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from dthreading.connection.resolve import Endpoint
+    from dthreading.session import PendingCall
     from dthreading.wire.identity import Identity
 
-__all__ = ["LAST_S", "NO_HURRY", "NO_SIGNAL", "Link"]
+__all__ = ["LAST_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]
 
 READ_BYTES: Final = 65536
 """What one read takes at most: a larger buffer would be mapped and unmapped on each call."""
 
 LAST_S: Final = 0.5
 """How long a final flush waits for another thread's write, which is nearly done."""
+
+STUCK_S: Final = 1.0
+"""A thread that has been in one read or write for this long is stuck, and the client reconnects. (A hundred busy
+threads may keep it from the GIL for half of that.)
+"""
 
 WRITE_BYTES: Final = 256 * 1024
 """About how much is joined for one write: enough to fill any socket, little enough to copy."""
@@ -332,6 +341,43 @@ class Link:
     def _let_go(self) -> None:
         self._descriptor.close()
         self.socket.detach()
+
+
+class ReadRole:
+    """The right to read from one connection; `reader` decides who has it. The service thread creates it, and has it
+    first.
+    """
+
+    __slots__ = ("awaited", "idle", "is_mine", "lock", "ours", "reader", "turns")
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        """Never acquired twice by one thread. It is an RLock because that knows its owner, which a nested call
+        needs.
+        """
+        self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as Condition
+        """Whether the calling thread has the role, in an outer call."""
+        self.lock.acquire()
+        self.ours = True
+        """The service thread has it."""
+        self.awaited = False
+        """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
+        self.reader: PendingCall | None = None
+        """The call whose caller has it."""
+        self.turns = 0
+        """Counts how often callers have taken it, so that the service thread can detect progress."""
+        self.idle: deque[select.poll] = deque()
+        """Spare poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""
+
+    def take(self) -> bool:
+        """Takes the role for the service thread. False: a caller has it."""
+        self.ours = self.ours or self.lock.acquire(blocking=False)
+        return self.ours
+
+    def leave(self) -> None:
+        """Releases the service thread's role to callers."""
+        self.ours = False
+        self.lock.release()
 
 
 class _Handle:

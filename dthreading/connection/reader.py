@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from dthreading.connection.link import STUCK_S
 from dthreading.connection.os_calls import NEVER
 from dthreading.connection.os_calls import poll as new_poll
 from dthreading.errors import ProtocolError
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from dthreading.connection.link import Link
     from dthreading.session import ClientSession, PendingCall
 
-__all__ = ["LINGER_S", "Reader", "give_up", "read_own", "step_aside", "tell"]
+__all__ = ["LINGER_S", "Reader", "give_up", "read_own", "step_aside"]
 
 LINGER_S: Final = 0.05
 """How long the service thread leaves an idle connection to callers. A call within this time of the last is cheap, and
@@ -51,9 +52,6 @@ Doubled whenever contention returns soon.
 
 CROWD_S_MAX: Final = 1.0
 """The limit of that: contention may be over for good."""
-
-STUCK_S: Final = 1.0
-"""A caller that keeps the role this long is stuck, and the connection is dropped. See `link.STUCK_S`."""
 
 
 # --- a calling thread -----------------------------------------------------------------------------------------------
@@ -155,10 +153,8 @@ def _take(link: Link, call: PendingCall, clock: Callable[[], float]) -> None:
         if type(message) is Reply:
             if session.answered(call, message, clock()):
                 continue
-            if call.call_slot is not None and (message.call_slot, message.number) == (
-                call.call_slot.index,
-                call.number,
-            ):
+            call_slot = call.call_slot
+            if call_slot is not None and message.call_slot == call_slot.index and message.number == call.number:
                 # Its own answer, which the service thread has to handle: wait at the lock.
                 call.read_until = -1.0
         link.inbox.append(body)
@@ -182,22 +178,16 @@ def step_aside(link: Link, wake: Callable[[], None]) -> None:
     """Releases the role if the calling thread has it in an outer call, which cannot continue until this one is done.
     That is safe only while the outer call is in or near its poll; otherwise the connection is marked as broken.
     """
-    if link.role.is_mine():
-        pry(link)
-        wake()
-
-
-def pry(link: Link) -> None:
-    """For a call inside the turn of another, on the same thread. The outer one cannot go on before this one is done, so
-    it loses the role; if it is anywhere but asleep in poll, or nearly there, the connection is of no more use.
-    """
     role = link.role
+    if not role.is_mine():
+        return
     outer = role.reader
     if outer is None or outer.taking:
         link.broken = link.broken or "a call was made inside the read of another, on the same thread"
     else:
         role.reader = None
         role.lock.release()
+    wake()
 
 
 def give_up(call: PendingCall) -> bool:

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from dthreading.connection.link import Link
+from dthreading.connection.link import STUCK_S, Link
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire import dead_peers, tls_channel
 from dthreading.wire.framing import FrameDecoder
@@ -26,9 +26,6 @@ if TYPE_CHECKING:
     from dthreading.wire.messages import Message
 
 __all__ = ["SecureLink"]
-
-STUCK_S: Final = 1.0
-"""A thread that has the TLS object for so long will not come back to it: see `dialer`."""
 
 
 class _Decrypter(FrameDecoder):

@@ -14,8 +14,7 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.connection import one_way_calls
-from dthreading.connection.client import Client
+from dthreading.connection.client import Client, _tell_flags
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
 from dthreading.session import CHANGE, READ
 from dthreading.wire.codec import encode
@@ -42,7 +41,7 @@ def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monk
     client.call(jobs, "echo", (), READ)
     assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "it is of another session"
     assert not client.tell(target("others"), "done", (), CHANGE, client.session), "nobody is attached to it"
-    monkeypatch.setattr(one_way_calls, "AHEAD_MAX", 0)
+    monkeypatch.setattr("dthreading.connection.client.AHEAD_MAX", 0)
     assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many are on their way"
     client.close()
     assert not client.tell(jobs, "done", (), CHANGE, client.session)
@@ -94,9 +93,9 @@ def test_a_forked_child_leaves_it_to_its_parent(fake: Fake, run: Any) -> None:
 def test_it_leaves_with_the_next_call_of_those_who_read_for_themselves() -> None:
     """So both are in one batch of the log. Where the service thread reads, nobody would look whether a call follows."""
     link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
-    assert one_way_calls.pace(link) == NO_SIGNAL
+    assert _tell_flags(link) == NO_SIGNAL
     link.role.ours = False
-    assert one_way_calls.pace(link) == NO_HURRY
+    assert _tell_flags(link) == NO_HURRY
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")

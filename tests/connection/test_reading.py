@@ -25,7 +25,7 @@ import dthreading.connection.service
 import dthreading.session.calls
 from dthreading.connection import reader
 from dthreading.connection.client import Client
-from dthreading.connection.link import Link
+from dthreading.connection.link import Link, ReadRole
 from dthreading.errors import GroupUnreachable
 from dthreading.session import ACQUIRE, READ, State, Target
 from dthreading.wire import codec
@@ -66,13 +66,13 @@ def client(fake: Fake, make_client: MakeClient) -> Client:
     return make_client(fake, lease=LONG_S)
 
 
-def role_of(client: Client) -> reader.ReadRole:
+def role_of(client: Client) -> ReadRole:
     link = client._service.dialer.link
     assert link is not None
     return link.role
 
 
-def leave_to_callers(client: Client, lock: Target) -> reader.ReadRole:
+def leave_to_callers(client: Client, lock: Target) -> ReadRole:
     """Makes calls until the service thread lingers."""
 
     def lingers() -> bool:
