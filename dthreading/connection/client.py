@@ -364,7 +364,7 @@ class Client:
             case Fate.LOST:
                 raise lost_by(call)
             case Fate.UNREACHABLE:
-                raise self._unreachable(f"{call.operation} of {call.target}")
+                raise self._unreachable(str(call))
             case Fate.STAY:
                 return self._wait(call, None)
             case Fate.LEAVE:
@@ -391,7 +391,7 @@ class Client:
         if fate is Fate.AGAIN:
             return _AGAIN
         if fate is Fate.UNREACHABLE:
-            return self._unreachable(f"{call.operation} of {call.target}")
+            return self._unreachable(str(call))
         return from_wire(call.policy.expired, "") if call.policy.expired else None
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
@@ -513,7 +513,7 @@ class Client:
                 self._service.abandon(call)
             raise
         if failure is None or type(failure) is DThreadingError:  # `call` would retry it in a new session
-            failure = GroupUnreachable(f"{call.operation} of {call.target}: its session has ended")
+            failure = GroupUnreachable(f"{call}: its session has ended")
         raise failure
 
     def leave(self, call: PendingCall) -> None:
@@ -565,7 +565,7 @@ class Client:
         service = self._service
         if not service.threaded:
             self.leave(call)
-            raise GroupUnreachable(f"{call.operation} of {call.target}: the interpreter is shutting down")
+            raise GroupUnreachable(f"{call}: the interpreter is shutting down")
         link = service.dialer.link
         if link is not None:
             link.role.awaited = True
@@ -581,8 +581,8 @@ class Client:
             if not call.policy.uses_up or self._service.received(call):
                 session.finish(call)
                 return answer
-        failures = [self._failure(call, None) or self._unreachable(f"{call.operation} of {call.target}")]
-        if call.lost and type(failures[0]) is DThreadingError:
+        failures = [self._failure(call, None) or self._unreachable(str(call))]
+        if failures[0] is _AGAIN:
             return None
         raise failures.pop()  # a variable would form a reference cycle with the traceback
 
@@ -620,12 +620,11 @@ class Client:
                 self.leave(call)
                 raise
         self.leave(call)
-        what = f"{call.operation} of {call.target}"
         why = f"the group has not answered within {seconds:g} s, and an event loop is not held up for longer"
         if call.sent and call.policy.on_lost.during is not OnLost.RETRY:
-            raise OutcomeUnknown(f"{what} may have happened, once, or not at all: {why}")
+            raise OutcomeUnknown(f"{call} may have happened, once, or not at all: {why}")
         trouble = self._service.dialer.trouble
-        raise GroupUnreachable(f"{what}: {why}" + (f": {trouble}" if trouble is not None else ""))
+        raise GroupUnreachable(f"{call}: {why}" + (f": {trouble}" if trouble is not None else ""))
 
     def _begin_in_turn(self, question: Question, wake: Any, former: PendingCall | None = None) -> PendingCall:
         if self.closed:

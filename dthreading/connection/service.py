@@ -249,7 +249,7 @@ class Service:
         """
         left = self._served_until - monotonic()
         if left <= 0:
-            raise GroupUnreachable(f"{call.operation} of {call.target}: the interpreter is shutting down")
+            raise GroupUnreachable(f"{call}: the interpreter is shutting down")
         if not self._serving.acquire(blocking=False):
             call.wake.acquire(True, OTHERS_TURN_S)
             return

@@ -96,7 +96,7 @@ class Reporter:
         """Reports the error of an unwaited call. If it was answered early, its caller had lost the hold without
         knowing.
         """
-        what = f"{call.operation} of {call.target!r} was refused"
+        what = f"{call} was refused"
         try:
             logger.error("%s, and nobody waits for it: %s", what, call.error)
         finally:

@@ -13,7 +13,6 @@ from collections import deque
 from dthreading.errors import LimitExceeded
 from dthreading.session.calls import CallSlot, PendingCall
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
-from dthreading.wire.messages import Reply
 
 __all__ = ["CallSlots"]
 
@@ -30,8 +29,8 @@ class CallSlots:
         self.unwaited: dict[PendingCall, bool] = {}
         """Calls that no caller waits for. The thread that pops one handles its answer and frees its call slot."""
         self._numbers = itertools.count(0)
-        self.repeated = False
-        """Whether calls were resent on this connection, so that an answer may come twice."""
+        self._to_acknowledge: dict[CallSlot, None] = {}
+        """An ordered set: call slots that have delivered an item since the last keepalive."""
 
     def borrow(self) -> CallSlot:
         """Returns a free call slot, which the caller owns until it is appended to `free`.
@@ -57,11 +56,21 @@ class CallSlots:
             return False
         return True
 
-    def hear_of_undo(self, call_slot: CallSlot, reply: Reply) -> None:
-        """`reply` may say that the undo there is done: then the call slot is free."""
-        if call_slot.undo is not None and call_slot.undo.undone_by(reply):
-            call_slot.undo = None
-            self.free.append(call_slot)
+    def delivered(self, call_slot: CallSlot, number: int) -> None:
+        """Notes that the caller has the item of answer `number`; 0: it had none. For the call slot's owner."""
+        call_slot.unacknowledged = number
+        if number:
+            self._to_acknowledge[call_slot] = None
+
+    def acknowledgements(self) -> tuple[tuple[int, int], ...]:
+        """Takes the (call slot, number) of the items to acknowledge. Reusing a call slot acknowledges its last item."""
+        answers: list[tuple[int, int]] = []
+        for call_slot in list(self._to_acknowledge):
+            del self._to_acknowledge[call_slot]  # before it is read: a later item adds it again
+            number = call_slot.unacknowledged
+            if number and number == call_slot.number:
+                answers.append((call_slot.index, number))
+        return tuple(answers)
 
     def taken(self) -> tuple[tuple[int, int], ...]:
         """(call slot, number) of each last answer that delivered an item to its caller."""

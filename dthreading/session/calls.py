@@ -213,6 +213,9 @@ class PendingCall:
         self.error: Exception | None = None
         """It could not be sent at all."""
 
+    def __str__(self) -> str:
+        return f"{self.operation} of {self.target}"
+
     def heard(self, status: int, value: Any, now: float) -> None:
         """Records the status and value of a reply."""
         if status != _ERROR:
@@ -245,7 +248,7 @@ class PendingCall:
 class CallSlot:
     """Carries one call at a time, and numbers its calls."""
 
-    __slots__ = ("acknowledging", "call", "index", "number", "unacknowledged", "undo")
+    __slots__ = ("call", "index", "number", "unacknowledged", "undo")
 
     def __init__(self, index: int) -> None:
         self.index = index
@@ -256,8 +259,6 @@ class CallSlot:
         """A call whose undo is not confirmed yet. Until it is, the call slot is not lent out."""
         self.unacknowledged = 0
         """The number of the last answer, if it carried an item; 0: none."""
-        self.acknowledging = False
-        """It stands in the list of call slots to look at with the next keepalive."""
 
     @property
     def pending(self) -> PendingCall | None:

@@ -31,7 +31,6 @@ from dthreading.session.endings import TAKES
 from dthreading.session.lease import Lease, State
 from dthreading.session.message_checks import CALL_TAG, arrival, attach, check_opened, check_reply, is_sound, word
 from dthreading.session.session_start import Opening
-from dthreading.session.unanswered import Unanswered
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
@@ -98,7 +97,10 @@ class ClientSession:
         self._handle_numbers = itertools.count(1)
         self._unproved: dict[Target, int] = {}
         """Attachments that no answer has confirmed yet, in the order of their handles."""
-        self._unanswered = Unanswered()
+        self._one_way: deque[tuple[int, bytes]] = deque()
+        """Frames that get no reply, each with the number of the last keepalive before it: see `_send_one_way`."""
+        self._has_resent = False
+        """Whether calls were resent on this connection, so that an answer may come twice."""
 
     # --- any thread ---
 
@@ -176,7 +178,7 @@ class ClientSession:
         call_slot = call.call_slot
         assert call_slot is not None
         if (call.policy.carries_item or call_slot.unacknowledged) and not call.lost:
-            self._unanswered.carried(call_slot, call.number if call.policy.carries_item else 0)
+            self._call_slots.delivered(call_slot, call.number if call.policy.carries_item else 0)
         call.value = None
         free = self._call_slots.free
         # No Ctrl-C can come between these two: signals are handled only after a call and on entry to a function.
@@ -187,7 +189,7 @@ class ClientSession:
         """Acknowledges the item that the caller is about to return. Returns whether more answers are expected."""
         if (ready := self._ready) is not None and call.call_slot is not None:
             ready.append(arrival(self.id, call.call_slot.index, call.number))
-        return self._call_slots.repeated or self._lease.unanswered or self._call_slots.is_waiting()
+        return self._has_resent or self._lease.unanswered or self._call_slots.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:
         """Reverts `finish`, for a caller that was interrupted before it could return the answer and will abandon it."""
@@ -292,7 +294,7 @@ class ClientSession:
         if handle is not None:
             if target in self._unproved and not any(target in (call.target, *call.others) for call in self.pending):
                 del self._unproved[target]  # else a resent call still needs the attachment
-            self._say_unanswered(wire.Detach(self.id, handle))
+            self._send_one_way(wire.Detach(self.id, handle))
 
     def _attach(self, target: Target) -> None:
         if target in self.handles:
@@ -366,7 +368,8 @@ class ClientSession:
             case wire.Alive(session=session, beat=beat) if session == self.id:
                 if self._lease.acknowledged(beat, now):
                     self.state = State.CONNECTED
-                    self._unanswered.acknowledged(beat)
+                    while self._one_way and self._one_way[0][0] < beat:
+                        self._one_way.popleft()
                     while self._doubted and self.runs(now):
                         self._replied(self._doubted.popleft(), now)
             case wire.Opened(nonce=nonce, session=session) if nonce == self.opening.nonce and not self.id:
@@ -420,7 +423,7 @@ class ClientSession:
         """The group has accepted the session on this connection: resends all that may have been lost with the last."""
         if (outbox := self._outbox) is None:
             return
-        self._call_slots.repeated = self._call_slots.is_waiting()
+        self._has_resent = self._call_slots.is_waiting()
         for target, handle in self._unproved.items():
             outbox.append(attach(self.id, handle, target))
         # These go out before `_ready` is set: their callers are running, and may make calls that depend on them.
@@ -432,7 +435,8 @@ class ClientSession:
         for call_slot in self._call_slots.all():
             if call_slot not in left:
                 outbox.extend(message_checks.again(self.id, call_slot))
-        outbox.extend(self._unanswered.again(self._lease.beat))
+        self._one_way = deque((self._lease.beat, data) for _, data in self._one_way)
+        outbox.extend([data for _, data in self._one_way])
         self._keepalive(now)
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
@@ -445,7 +449,9 @@ class ClientSession:
         if call_slot is None:
             return
         if call_slot.undo is not None:
-            self._call_slots.hear_of_undo(call_slot, reply)
+            if call_slot.undo.undone_by(reply):
+                call_slot.undo = None
+                self._call_slots.free.append(call_slot)
             return
         call = call_slot.pending
         if call is None or call.number != reply.number:
@@ -465,8 +471,8 @@ class ClientSession:
             self.news.append(call)
 
     def _acknowledge(self) -> None:
-        if answers := self._unanswered.acknowledgements():
-            self._say_unanswered(wire.Acknowledge(self.id, answers))
+        if answers := self._call_slots.acknowledgements():
+            self._send_one_way(wire.Acknowledge(self.id, answers))
 
     def _keepalive(self, now: float) -> None:
         self._acknowledge()
@@ -491,6 +497,12 @@ class ClientSession:
         if self._ready is not None:
             self._ready.append(frame(encode(message)))
 
-    def _say_unanswered(self, message: wire.ToReplica) -> None:
-        self._unanswered.keep(frame(encode(message)), self._lease.beat)
+    def _send_one_way(self, message: wire.ToReplica) -> None:
+        """Sends a message that gets no reply, and keeps it for resending until a later keepalive is acknowledged.
+
+        That proves it arrived, not that it was chosen: a replica that dies just then may lose it. No guarantee depends
+        on it. An attachment then lasts as long as its session. An item counts as undelivered until its call slot is
+        reused, and is delivered again if this client dies before that.
+        """
+        self._one_way.append((self._lease.beat, frame(encode(message))))
         self._say(message)

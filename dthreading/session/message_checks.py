@@ -34,8 +34,6 @@ _TTL_MS_MAX: Final = 1 << 53
 
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
-_UNQUESTIONED_BYTES: Final = min(COMMAND_BYTES_MAX, ELEMENTS_MAX)
-"""What is no longer than this breaks neither limit."""
 
 
 def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
@@ -48,8 +46,6 @@ def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
     """
     body = pack_call(fields)
     size = len(body)
-    if sure and size <= _UNQUESTIONED_BYTES:
-        return frame(body)
     if size > COMMAND_BYTES_MAX:
         raise LimitExceeded(f"a call of {size} bytes; COMMAND_BYTES_MAX = {COMMAND_BYTES_MAX} is the most")
     if not sure or size > ELEMENTS_MAX:

@@ -86,7 +86,7 @@ def when_lost(call: PendingCall, *, late: bool) -> Fate:
 def lost_by(call: PendingCall) -> Exception:
     """The exception for a call whose fate is LOST."""
     why = call.session.why_over if call.session is not None else ""
-    return loss(_on_lost(call), f"{call.operation} of {call.target}", why or "its lease has ended")
+    return loss(_on_lost(call), str(call), why or "its lease has ended")
 
 
 def _on_lost(call: PendingCall) -> OnLost:

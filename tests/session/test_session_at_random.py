@@ -140,7 +140,7 @@ class Client:
             connection.said.add(body)
             if isinstance(message, wire.Keepalive):
                 self._said.setdefault(message.beat, self.now)
-                for beat, word in self.session._unanswered._words:
+                for beat, word in self.session._one_way:
                     said = beat >= message.beat or word[4:] in connection.said
                     assert said, f"with beat {message.beat} a word is forgotten that this connection has not said"
             elif isinstance(message, wire.Open):
