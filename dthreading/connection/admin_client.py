@@ -3,13 +3,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import socket
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading.connection import embedded, resolve
-from dthreading.connection.client_credentials import read_identity, read_spare, wants_certificate
+from dthreading.connection.client_credentials import with_credentials
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed, NotAuthenticated, ProtocolError
 from dthreading.wire.auth import Binding, Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
@@ -30,11 +29,12 @@ from dthreading.wire.messages import (
 from dthreading.wire.unix_sockets import connect, to_unix
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from dthreading.config import Settings
     from dthreading.connection.resolve import Endpoint
     from dthreading.wire.identity import Identity
+    from dthreading.wire.tls_channel import Channel
 
 __all__ = ["FINAL", "ask_any", "ask_server", "converse", "meet"]
 
@@ -94,17 +94,7 @@ def converse(
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-
-    def converse_there(endpoint: Endpoint, identity: Identity | None) -> T:
-        with _talk(endpoint, identity, Role.ADMIN, timeout_s) as (talk, _):
-
-            def ask(question: str, *arguments: Any) -> Any:
-                talk.say(Query(1, question, arguments))
-                return talk.hear(Answer).value
-
-            return speak(ask)
-
-    return _reach(settings, server, converse_there)
+    return _reach(settings, server, Role.ADMIN, timeout_s, lambda connection: speak(connection.ask))
 
 
 def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
@@ -115,64 +105,34 @@ def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-
-    def greet(endpoint: Endpoint, identity: Identity | None) -> Welcome:
-        with _talk(endpoint, identity, Role.CLIENT, timeout_s) as (_, welcome):
-            return welcome
-
-    return _reach(settings, server, greet)
+    return _reach(settings, server, Role.CLIENT, timeout_s, lambda connection: connection.welcome)
 
 
-def _reach(settings: Settings, server: str, speak: Callable[[Endpoint, Identity | None], T]) -> T:
-    """The one way to a replica, so that no way leaves out a check."""
+def _reach(settings: Settings, server: str, role: Role, timeout_s: float, use: Callable[[_Connection], T]) -> T:
+    """Connects to the first address of `server` that works, and calls `use`. All queries go through these checks."""
+
+    def use_at(endpoint: Endpoint, identity: Identity | None) -> T:
+        try:
+            with socket.socket(endpoint.family, socket.SOCK_STREAM) as stream:
+                stream.settimeout(timeout_s)
+                connect(stream, endpoint.address)
+                return use(_Connection(stream, endpoint, identity, role))
+        except Relayed:
+            if endpoint.encrypted or not endpoint.guarded:
+                raise
+            return use_at(endpoint._replace(sealed=True), identity)
+
     if settings.embedded:
         embedded.guard(server)
-    troubles: list[OSError] = []
+    errors: list[OSError] = []
     for endpoint in resolve.endpoints(server):
         try:
-            return _reach_there(settings, endpoint, speak)
+            return use_at(*with_credentials(settings, endpoint))
         except (NotAuthenticated, NotAllowed):
             raise
-        except OSError as error:  # a host may have two addresses, and one in use or within reach
-            troubles.append(error)
-    raise troubles[0]
-
-
-def _reach_there(settings: Settings, endpoint: Endpoint, speak: Callable[[Endpoint, Identity | None], T]) -> T:
-    if not endpoint.guarded:
-        return speak(endpoint, read_spare(settings))
-    identity = read_identity(settings)
-    endpoint = endpoint._replace(sealed=wants_certificate(identity))
-    try:
-        return speak(endpoint, identity)
-    except Relayed:
-        if endpoint.encrypted:
-            raise
-        return speak(endpoint._replace(sealed=True), identity)
-
-
-@contextlib.contextmanager
-def _talk(
-    endpoint: Endpoint, identity: Identity | None, role: Role, timeout_s: float
-) -> Iterator[tuple[_Connection, Welcome]]:
-    """A connection on which the handshake is done."""
-    with socket.socket(endpoint.family, socket.SOCK_STREAM) as connection:
-        connection.settimeout(timeout_s)
-        connect(connection, endpoint.address)
-        talk = (
-            _SecureConnection(connection, endpoint, identity)
-            if endpoint.encrypted
-            else _Connection(connection, endpoint)
-        )
-        connector = Connector(role, identity, os.urandom(16))
-        talk.say(connector.hello(talk.binding))
-        challenge = talk.hear_challenge()
-        try:
-            talk.say(connector.challenged(challenge))
-        except NotAuthenticated as error:
-            talk.say(connector.parting(error))
-            raise
-        yield talk, talk.hear(Welcome)
+        except OSError as error:  # a host may have two addresses, of which only one works
+            errors.append(error)
+    raise errors[0]
 
 
 class _NotLeader(ConnectionError):
@@ -184,83 +144,76 @@ class _NotLeader(ConnectionError):
 
 
 class _Connection:
-    """Messages over a blocking socket."""
+    """Messages over a connected, blocking socket. Creating it performs the handshakes: TLS if required, then ours."""
 
-    def __init__(self, connection: socket.socket, endpoint: Endpoint) -> None:
-        self._connection = connection
+    def __init__(self, stream: socket.socket, endpoint: Endpoint, identity: Identity | None, role: Role) -> None:
+        self._stream = stream
         self._name = endpoint.name
         self._decoder = FrameDecoder()
         self._bodies: list[bytes] = []
+        self._tls = self._start_tls(identity, endpoint.host) if endpoint.encrypted else None
+        self.welcome = self._shake_hands(Connector(role, identity, os.urandom(16)))
 
-    @property
-    def binding(self) -> Binding:
-        peer = self._connection.getpeername()
-        return Binding.to_address(peer) if isinstance(peer, tuple) else to_unix(self._connection)
+    def ask(self, question: str, *arguments: Any) -> Any:
+        """Sends one query, and returns its answer."""
+        self._send(Query(1, question, arguments))
+        return self._expect(Answer).value
 
-    def say(self, message: Message) -> None:
-        self._send(frame(encode(message)))
+    def _start_tls(self, identity: Identity | None, host: str) -> Channel:
+        with loading():
+            from dthreading.wire import tls_channel  # noqa: PLC0415 - imports `ssl`, which is slow
 
-    def hear_challenge(self) -> Challenge | BoundChallenge:
-        """The answer to a hello."""
-        message = self._answer()
-        if not isinstance(message, Challenge | BoundChallenge):
-            raise ProtocolError(f"{self._name} sent {type(message).__name__} instead of a challenge")
-        return message
+        channel = tls_channel.dial(identity, host)
+        channel.decrypt(b"")
+        self._stream.sendall(channel.leaving())
+        while not channel.established:
+            channel.decrypt(self._receive())
+            self._stream.sendall(channel.leaving())
+        return channel
 
-    def hear(self, kind: type[M]) -> M:
-        """The next message, which is to be of that kind."""
-        message = self._answer()
+    def _shake_hands(self, connector: Connector) -> Welcome:
+        self._send(connector.hello(self._binding()))
+        challenge = self._next_message()
+        if not isinstance(challenge, Challenge | BoundChallenge):
+            raise ProtocolError(f"{self._name} sent {type(challenge).__name__} instead of a challenge")
+        try:
+            self._send(connector.challenged(challenge))
+        except NotAuthenticated as error:
+            self._send(connector.parting(error))
+            raise
+        return self._expect(Welcome)
+
+    def _binding(self) -> Binding:
+        if self._tls is not None:
+            return self._tls.binding
+        peer = self._stream.getpeername()
+        return Binding.to_address(peer) if isinstance(peer, tuple) else to_unix(self._stream)
+
+    def _expect(self, kind: type[M]) -> M:
+        message = self._next_message()
         if not isinstance(message, kind):
             raise ProtocolError(f"{self._name} sent {type(message).__name__} instead of {kind.__name__}")
         return message
 
-    def _answer(self) -> Message:
-        """The next message. That the replica is stopping, which it tells all, is passed over: it may answer yet."""
-        message = self._next()
-        while isinstance(message, MoveOn):
-            message = self._next()
-        if isinstance(message, Rejected):
-            raise refusal(message, self._name)
-        if isinstance(message, Leader):
-            raise _NotLeader(self._name, message.address)
-        return message
+    def _next_message(self) -> Message:
+        while True:
+            while not self._bodies:
+                data = self._receive()
+                self._bodies += self._decoder.feed(data if self._tls is None else self._tls.decrypt(data))
+            message = decode(self._bodies.pop(0))
+            if isinstance(message, Rejected):
+                raise refusal(message, self._name)
+            if isinstance(message, Leader):
+                raise _NotLeader(self._name, message.address)
+            if not isinstance(message, MoveOn):  # a replica that is stopping may still answer
+                return message
 
-    def _next(self) -> Message:
-        while not self._bodies:
-            self._bodies += self._decoder.feed(self._receive())
-        return decode(self._bodies.pop(0))
-
-    def _send(self, data: bytes) -> None:
-        self._connection.sendall(data)
+    def _send(self, message: Message) -> None:
+        data = frame(encode(message))
+        self._stream.sendall(data if self._tls is None else self._tls.encrypt(data))
 
     def _receive(self) -> bytes:
-        data = self._connection.recv(65536)
+        data = self._stream.recv(65536)
         if not data:
             raise GroupUnreachable(f"{self._name} ended the connection")
         return data
-
-
-class _SecureConnection(_Connection):
-    """The same, encrypted."""
-
-    def __init__(self, connection: socket.socket, endpoint: Endpoint, identity: Identity | None) -> None:
-        with loading():
-            from dthreading.wire import tls_channel  # noqa: PLC0415 - brings `ssl`, which takes long
-
-        super().__init__(connection, endpoint)
-        self._channel = tls_channel.dial(identity, endpoint.host)
-        self._channel.decrypt(b"")
-        self._connection.sendall(self._channel.leaving())
-        while not self._channel.established:
-            self._channel.decrypt(super()._receive())
-            self._connection.sendall(self._channel.leaving())
-
-    @property
-    def binding(self) -> Binding:
-        return self._channel.binding
-
-    def _send(self, data: bytes) -> None:
-        self._connection.sendall(self._channel.encrypt(data))
-
-    def _receive(self) -> bytes:
-        return self._channel.decrypt(super()._receive())

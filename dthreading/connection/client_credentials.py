@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.notifier import logger
 from dthreading.errors import GroupUnreachable, NotAuthenticated
-from dthreading.wire.identity import Certificates
 from dthreading.wire.keys import default_secret_path, load_keys
 
 if TYPE_CHECKING:
     import os
 
     from dthreading.config import Settings
+    from dthreading.connection.resolve import Endpoint
     from dthreading.wire.identity import Identity
     from dthreading.wire.keys import Key
 
-__all__ = ["read_identity", "read_key", "read_spare", "wants_certificate"]
+__all__ = ["read_key", "with_credentials"]
 
 PASSING: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 """Transient errors, which say nothing about the file."""
@@ -28,14 +28,17 @@ _announced: Final[dict[tuple[str, float], object]] = {}
 """Expiry warnings already logged, by grant and day."""
 
 
-def read_identity(settings: Settings) -> Identity:
-    """The configured certificates, or else the key from `read_key`."""
+def with_credentials(settings: Settings, endpoint: Endpoint) -> tuple[Endpoint, Identity | None]:
+    """The endpoint to dial, and the credentials for it. Certificates and grants need TLS, even on loopback."""
+    if not endpoint.guarded:
+        return endpoint, _key_for_unix(settings)
     if settings.certificates:
-        return settings.certificates
+        return endpoint._replace(sealed=True), settings.certificates
     key = read_key(settings.secret)
-    if key.grant:
-        _announce_end(key.grant)
-    return key
+    if not key.grant:
+        return endpoint, key
+    _announce_end(key.grant)
+    return endpoint._replace(sealed=True), key
 
 
 def _announce_end(text: str) -> None:
@@ -49,7 +52,7 @@ def _announce_end(text: str) -> None:
             logger.warning("%s", notice)
 
 
-def read_spare(settings: Settings) -> Key | None:
+def _key_for_unix(settings: Settings) -> Key | None:
     """The key for a Unix socket, in case it is another user's. Our own replicas ask for none, so it may be missing."""
     if settings.embedded:
         return None
@@ -58,11 +61,6 @@ def read_spare(settings: Settings) -> Key | None:
     except (NotAuthenticated, GroupUnreachable):
         return None
     return None if key.grant else key  # a grant needs TLS, which Unix sockets do not use
-
-
-def wants_certificate(identity: Identity) -> bool:
-    """Whether it has to see a certificate, and so encrypts on this machine, too."""
-    return isinstance(identity, Certificates) or bool(identity.grant)
 
 
 def read_key(path: str | os.PathLike[str] | None) -> Key:

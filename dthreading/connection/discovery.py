@@ -16,7 +16,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dthreading.connection import embedded, embedded_start, resolve
-from dthreading.connection.client_credentials import read_identity, read_spare, wants_certificate
+from dthreading.connection.client_credentials import with_credentials
 from dthreading.connection.group_check import GroupCheck
 from dthreading.connection.os_calls import NEVER, run_beside
 from dthreading.connection.server_rotation import Route
@@ -103,15 +103,14 @@ class Finder:
                 embedded.guard(self.name)
             endpoint = resolve.numeric(self.name)
             if endpoint is None:
-                self._look_up(self.name, now)
+                if self.name not in self._running:
+                    self._start(self.name)
+                self._looking_up = self.name
+                self._give_up_at = now + LOOK_UP_S
         if endpoint is None:
             return None
-        if not endpoint.guarded:
-            return endpoint, read_spare(self._settings)
-        identity = read_identity(self._settings)
         host = self._hosts.get(endpoint.name, endpoint.host)
-        sealed = self.name in self._relayed or wants_certificate(identity)
-        return endpoint._replace(sealed=sealed, host=host), identity
+        return with_credentials(self._settings, endpoint._replace(sealed=self.name in self._relayed, host=host))
 
     def doubts(self, welcome: Welcome, now: float) -> bool:
         """Asks other servers for their group if need be. True: the current one must not be used until they have
@@ -177,12 +176,6 @@ class Finder:
         if name in self._look_at:
             self._look_at[name] = now + (max(lives_s, LOOK_AGAIN_S_MIN) if lives_s else LOOK_AGAIN_S)
         return found
-
-    def _look_up(self, name: str, now: float) -> None:
-        if name not in self._running:
-            self._start(name)
-        self._looking_up = name
-        self._give_up_at = now + LOOK_UP_S
 
     def _start(self, name: str) -> None:
         found: _Found = deque()
