@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection import long_waits, reader
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
-from dthreading.connection.os_calls import NEVER, check_room, monotonic, never_asleep, sleep
+from dthreading.connection.os_calls import NEVER, boottime, check_stack_room, monotonic, sleep
 from dthreading.connection.service import Service
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
 from dthreading.session import (
@@ -142,7 +142,7 @@ class Client:
         service = self._service
         if (service.ident == _get_ident() or service.starting) and service.is_served_here():
             if policy.silent and not others:
-                return self._say(target, operation, arguments, policy)
+                return self._send_unwaited(target, operation, arguments, policy)
             stand_in = self._stand_in()
             if stand_in is not self:
                 for close in list(service.closers):
@@ -164,7 +164,7 @@ class Client:
                 if begun is not None:
                     begun()
                 if not self._wait(call, deadline) and not self._verdict(call, deadline):
-                    return _WITHOUT
+                    return _TIMED_OUT
                 session = call.session
                 if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
                     answer = _answer((call.value, session.id))
@@ -173,7 +173,7 @@ class Client:
                         return answer
                 failures: list[Any] = [self._failure(call, deadline)]
                 if failures[0] is None:
-                    return _WITHOUT
+                    return _TIMED_OUT
             except BaseException:
                 self._service.interrupted(call)
                 if policy.interrupt_keeps:
@@ -266,7 +266,7 @@ class Client:
 
     # --- calls made in the service thread, by a finalizer or by a log handler. No other thread would read the answer.
 
-    def _say(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
+    def _send_unwaited(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
         """Sends a call that returns no value, without waiting."""
         call = PendingCall(target, operation, arguments, policy)
         call.unwaited = True
@@ -284,16 +284,16 @@ class Client:
         while client._service.turning or client._service.starting:
             if client._inner is None:
                 client._inner = Client(self.settings, threaded=False)
-                client._service.aside = client._inner.look_after
+                client._service.inner_turn = client._inner.take_turn
             client = client._inner
         return client
 
-    def look_after(self) -> None:
+    def take_turn(self) -> None:
         """Takes one turn for an inner client, to keep its session alive."""
         if not self._service.turning:
             self._service.turn(0.0)
         if self._inner is not None:
-            self._inner.look_after()
+            self._inner.take_turn()
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
         """Waits for news of `call`, for `most_s` seconds at most (-1: no limit)."""
@@ -303,7 +303,7 @@ class Client:
             service.serve(call, most_s)
         elif link is None or not reader.read_own(link, call, self._clock, service.wake, most_s):
             if call.policy.hands_out:
-                check_room()
+                check_stack_room()
             if not service.started:
                 service.start()
                 most_s = min(most_s, START_AGAIN_S) if most_s >= 0 else START_AGAIN_S
@@ -670,7 +670,7 @@ class Client:
 
 
 _AGAIN: Final = DThreadingError("to be asked again in a new session")
-_WITHOUT: Final = Answer(False, 0)
+_TIMED_OUT: Final = Answer(False, 0)
 """The answer to a call that timed out without a final answer, or before it was sent."""
 
 _OK: Final = int(Status.OK)
@@ -691,7 +691,7 @@ def _clock_for(settings: Settings) -> Callable[[], float]:
     host it is the clock that stops for both.
     """
     local = IS_LINUX and all(server.startswith("unix:") for server in settings.servers)
-    return monotonic if local else never_asleep
+    return monotonic if local else boottime
 
 
 def _label() -> str:

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 __all__ = ["read_key", "with_credentials"]
 
-PASSING: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+TRANSIENT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 """Transient errors, which say nothing about the file."""
 
-_announced: Final[dict[tuple[str, float], object]] = {}
+_warned: Final[dict[tuple[str, float], object]] = {}
 """Expiry warnings already logged, by grant and day."""
 
 
@@ -37,18 +37,18 @@ def with_credentials(settings: Settings, endpoint: Endpoint) -> tuple[Endpoint, 
     key = read_key(settings.secret)
     if not key.grant:
         return endpoint, key
-    _announce_end(key.grant)
+    _warn_of_expiry(key.grant)
     return endpoint._replace(sealed=True), key
 
 
-def _announce_end(text: str) -> None:
+def _warn_of_expiry(text: str) -> None:
     """Warns that the grant expires soon, once a day at most."""
     from dthreading.wire.grants import Grant  # noqa: PLC0415 - reading the grant has already imported it
 
     now_s = time.time()
     if notice := Grant.parse(text).notice(now_s):
         mark = object()  # only one of several concurrent threads logs it
-        if _announced.setdefault((text, now_s // 86400), mark) is mark:
+        if _warned.setdefault((text, now_s // 86400), mark) is mark:
             logger.warning("%s", notice)
 
 
@@ -80,7 +80,7 @@ def read_key(path: str | os.PathLike[str] | None) -> Key:
     except NotAuthenticated:
         raise  # it is a PermissionError, and so an OSError too
     except OSError as error:
-        if error.errno in PASSING:
+        if error.errno in TRANSIENT:
             raise GroupUnreachable(f"the group's secret file {path} cannot be read now ({error.strerror})") from None
         raise NotAuthenticated(
             f"the group's secret file {path} cannot be read ({error.strerror}): dthreading-server makes it on its first"

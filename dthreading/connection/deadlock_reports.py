@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from dthreading.session import ClientSession, PendingCall
     from dthreading.wire.messages import Deadlocked, Probe
 
-__all__ = ["answer", "hear", "takers"]
+__all__ = ["answer", "report", "takers"]
 
 takers: Final[list[Callable[[str, str, int], dict[int, int]]]] = []
 """Each maps (namespace, name, session) to the number of permits or tasks that each thread has taken there."""
@@ -74,14 +74,14 @@ def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
     return call.policy in {ACQUIRE, JOIN} and all(frame.f_code.co_name != "_acquire_restore" for frame in frames)
 
 
-def hear(word: Deadlocked, session: ClientSession) -> None:
+def report(message: Deadlocked, session: ClientSession) -> None:
     """Warns of a deadlock once, however many replicas report it, and fails the calls that are to raise."""
-    calls = [call for call_slot, number in word.calls if (call := session.waiting(call_slot, number)) is not None]
-    if len(calls) < len(word.calls):
+    calls = [call for call_slot, number in message.calls if (call := session.waiting(call_slot, number)) is not None]
+    if len(calls) < len(message.calls):
         return  # already resolved
     if not all(call.is_deadlocked for call in calls):
-        logger.warning("deadlock: %s", word.text)
-    for call, named in zip(calls, word.calls, strict=True):
+        logger.warning("deadlock: %s", message.text)
+    for call, named in zip(calls, message.calls, strict=True):
         call.is_deadlocked = True
-        if named in word.raising:
-            session.fail(call, Deadlock(word.text))
+        if named in message.raising:
+            session.fail(call, Deadlock(message.text))

@@ -11,10 +11,10 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection import deadlock_reports
-from dthreading.connection.link import LAST_S, STUCK_S, Link
+from dthreading.connection.link import LAST_WRITE_S, STUCK_S, Link
 from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import NEVER, monotonic, sleep
-from dthreading.connection.thread_ids import stands
+from dthreading.connection.thread_ids import locate
 from dthreading.errors import (
     DThreadingError,
     GroupUnreachable,
@@ -53,7 +53,7 @@ ATTEMPT_S_MIN: Final = 0.25
 ATTEMPT_S_FAR: Final = 10.0
 """The upper bound for a replica on another machine that accepts the connection but is slow: far away, or busy."""
 
-GRAVE_S: Final = 60.0
+CLOSE_ANYWAY_S: Final = 60.0
 """After this, a dropped connection is closed even if a stuck thread still uses it."""
 
 
@@ -97,21 +97,21 @@ class Dialer:
         self._finder = finder
         self._route = finder.route
         self._connect = connect or _connect
-        self._fresh = fresh
+        self._new_nonce = fresh
         self._dialing: Link | None = None
-        self._held_up: tuple[Link, int, float] | None = None
+        self._blocked_write: tuple[Link, int, float] | None = None
         """A connection that another thread is writing to, its count of writes, and since when."""
         self._announced: ClientSession | None = None
         """The session that the current connection is for, from the end of the handshake on."""
-        self._said: set[str] = set()
+        self._logged: set[str] = set()
         """Rejections logged since the last success."""
         self._sessions: set[int] = set()
         """The ids of all sessions so far."""
         self._give_up_at = 0.0
-        self._look_at = NEVER
+        self._check_peer_at = NEVER
         """When to check whether the peer's machine is alive."""
         self._attempt_s = self._attempt_s_near = max(ATTEMPT_S_MIN, min(lease / 6, ATTEMPT_S_MAX))
-        self._graves: deque[tuple[float, Link]] = deque()
+        self._unclosed: deque[tuple[float, Link]] = deque()
 
     @property
     def current(self) -> Link | None:
@@ -127,20 +127,22 @@ class Dialer:
             due = self._give_up_at
         elif self.link is None and session is not None and not session.over:
             due = self._finder.dial_at()
-        due = min(due, self._look_at)
-        return due if self._held_up is None else min(due, self._held_up[2] + STUCK_S)
+        due = min(due, self._check_peer_at)
+        return due if self._blocked_write is None else min(due, self._blocked_write[2] + STUCK_S)
 
-    def tend(self, session: ClientSession | None, now: float) -> None:
+    def tick(self, session: ClientSession | None, now: float) -> None:
         """Drops a connection that is no longer useful, and dials if a session needs one."""
         link = self.current
         if link is not None:
-            self._look_after(link, session, now)
-        self._bury(now)
+            self._check_link(link, session, now)
+        self._close_dropped(now)
         if self.current is None and session is not None and not session.over and now >= self._finder.dial_at():
             self._dial(session, now)
-        self._look_at = NEVER
+        self._check_peer_at = NEVER
         if self.link is not None and self.link.watched:
-            self._look_at = now + (dead_peers.LOOK_S if session is not None and session.lent() else dead_peers.PROBE_S)
+            self._check_peer_at = now + (
+                dead_peers.LOOK_S if session is not None and session.lent() else dead_peers.PROBE_S
+            )
 
     def serve(self, session: ClientSession | None, events: int, clock: Callable[[], float]) -> bool:
         """Handles poll events of the connection. True: only replies came."""
@@ -154,19 +156,19 @@ class Dialer:
         if not link.role.ours:
             link.broken = f"the connection to {link.name} has ended"
             return False
-        return self._take_in(link, session, clock, receive=True) and events == POLLIN
+        return self._receive(link, session, clock, receive=True) and events == POLLIN
 
     def catch_up(self, session: ClientSession | None, clock: Callable[[], float]) -> None:
         """Handles the frames that callers have read and left in the inbox."""
         link = self.link
-        if link is not None and link.broken is None and (link.inbox or link.spoiled):
+        if link is not None and link.broken is None and (link.inbox or link.is_corrupt):
             link.catching_up = True
             try:
-                self._take_in(link, session, clock, receive=False)
+                self._receive(link, session, clock, receive=False)
             finally:
                 link.catching_up = False
 
-    def _take_in(self, link: Link, session: ClientSession | None, clock: Callable[[], float], *, receive: bool) -> bool:
+    def _receive(self, link: Link, session: ClientSession | None, clock: Callable[[], float], *, receive: bool) -> bool:
         """Reads and dispatches messages. True: only replies came, on the connection in use, which is still healthy."""
         try:
             messages = link.read(receive=receive)
@@ -177,7 +179,7 @@ class Dialer:
             return False
         now = clock()
         if link is self._dialing and link.welcome is not None and self._announced is None:
-            self._welcomed(link, session, now)
+            self._on_welcome(link, session, now)
         answers = link is self.link
         try:
             for message in messages:
@@ -191,7 +193,7 @@ class Dialer:
         if link is self._dialing and session is not None and session.ready and link.broken is None:
             self._finder.succeeded()
             self.trouble = None
-            self._said.clear()
+            self._logged.clear()
             self._sessions.add(session.id)
             self._dialing = None
             if link.watched:
@@ -209,13 +211,13 @@ class Dialer:
         """Writes the outbox. If another thread is writing, watches that it does not get stuck."""
         link = self.current
         if link is None or link.flush():
-            self._held_up = None
+            self._blocked_write = None
             return
         now = clock()
-        held_up = self._held_up
-        if held_up is None or held_up[0] is not link or held_up[1] != link.written:
-            self._held_up = (link, link.written, now)
-        elif now - held_up[2] >= STUCK_S:
+        blocked = self._blocked_write
+        if blocked is None or blocked[0] is not link or blocked[1] != link.written:
+            self._blocked_write = (link, link.written, now)
+        elif now - blocked[2] >= STUCK_S:
             link.broken = link.broken or "a thread did not come back from a write"
 
     def drop(self, session: ClientSession | None, now: float, why: str, *, failed: bool = True) -> None:
@@ -225,13 +227,13 @@ class Dialer:
             return
         logger.debug("the connection to %s ended: %s", link.name, why)
         was_used = self.link is not None
-        self.link = self._dialing = self._held_up = None
+        self.link = self._dialing = self._blocked_write = None
         if session is not None:
             session.disconnected()
         if failed and not isinstance(self.trouble, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup):
             self.trouble = GroupUnreachable(why)
         if not link.close():
-            self._graves.append((now + GRAVE_S, link))
+            self._unclosed.append((now + CLOSE_ANYWAY_S, link))
         if was_used:
             self._route.lost(now)
         if failed:
@@ -239,7 +241,7 @@ class Dialer:
 
     def close(self, *, forked: bool = False) -> None:
         """Closes every descriptor. `forked`: the parent still uses the connections."""
-        for link in (self.link, self._dialing, *(link for _, link in self._graves)):
+        for link in (self.link, self._dialing, *(link for _, link in self._unclosed)):
             if link is not None and (forked or not self._closed_in_time(link)):
                 link.close(at_once=True)
         self.link = self._dialing = None
@@ -247,14 +249,14 @@ class Dialer:
     @staticmethod
     def _closed_in_time(link: Link) -> bool:
         """Closes the link, and gives a thread that still uses it a moment to return."""
-        until = monotonic() + LAST_S
+        until = monotonic() + LAST_WRITE_S
         while not link.close():
             if monotonic() >= until:
                 return False
-            sleep(LAST_S / 100)
+            sleep(LAST_WRITE_S / 100)
         return True
 
-    def _look_after(self, link: Link, session: ClientSession | None, now: float) -> None:
+    def _check_link(self, link: Link, session: ClientSession | None, now: float) -> None:
         if session is None or session.over:
             link.flush_last()
             self.drop(session, now, "its session is over", failed=False)
@@ -288,11 +290,11 @@ class Dialer:
             case wire.Recall(token=token):
                 self.recalled.add(token)
             case wire.Where():
-                link.outbox.append(frame(encode(stands(message))))
+                link.outbox.append(frame(encode(locate(message))))
             case wire.Probe() if session is not None and session.ready:
                 link.outbox.append(frame(encode(deadlock_reports.answer(message, session))))
             case wire.Deadlocked() if session is not None and session.id == message.session:
-                deadlock_reports.hear(message, session)
+                deadlock_reports.report(message, session)
             case wire.Opened(nonce=nonce, session=given) if (
                 session is not None and not session.id and nonce == session.opening.nonce and given in self._sessions
             ):
@@ -314,23 +316,23 @@ class Dialer:
             self._give_up_at = now + self._attempt_s
             self._dialing = self._connect(*found)
         except DThreadingError as error:
-            self._trouble(session, error)
+            self._note_error(session, error)
             self._failed(session, now)
         except Exception as error:  # noqa: BLE001 - a test that forbids the network may raise anything
             what = error.strerror if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
             why = f"connecting to {self._finder.name} failed: {what}{self._finder.hint}"
-            self._trouble(session, GroupUnreachable(why))
+            self._note_error(session, GroupUnreachable(why))
             self._failed(session, now)
 
     def _failed(self, session: ClientSession | None, now: float) -> None:
         try:
             self._finder.failed(now)
         except DThreadingError as error:
-            self._trouble(session, error)
+            self._note_error(session, error)
             if session is not None:
                 session.refuse(error)
 
-    def _welcomed(self, link: Link, session: ClientSession | None, now: float) -> None:
+    def _on_welcome(self, link: Link, session: ClientSession | None, now: float) -> None:
         assert link.welcome is not None
         cluster = link.welcome.cluster
         if cluster and cluster != self.cluster:
@@ -338,7 +340,7 @@ class Dialer:
                 why = f"{link.name} belongs to the group {cluster}, this process to {self.cluster}"
                 self._refused(link, session, WrongGroup(why))
                 return
-            if self._finder.doubts(link.welcome, now):
+            if self._finder.starts_group_check(link.welcome, now):
                 self.drop(session, now, "other servers are asked for their group first", failed=False)
                 return
             if self.cluster:
@@ -352,7 +354,7 @@ class Dialer:
             return
         if session is not None and not session.over:
             self._announced = session
-            session.connected(link.outbox, self._fresh(), now)
+            session.connected(link.outbox, self._new_nonce(), now)
             link.flush()
 
     def _follow(self, cluster: str, session: ClientSession | None, now: float) -> None:
@@ -372,14 +374,14 @@ class Dialer:
         if session is not None and answers and session.opening.refused():
             return
         line = str(error) if link.name in str(error) else f"{link.name}: {error}"
-        if line not in self._said:  # the attempt repeats until the cause is fixed
-            self._said.add(line)
+        if line not in self._logged:  # the attempt repeats until the cause is fixed
+            self._logged.add(line)
             logger.warning("%s", line)
         if isinstance(error, ProtocolError) and link.welcome is not None:
             return
-        self._trouble(session, error)
+        self._note_error(session, error)
 
-    def _trouble(self, session: ClientSession | None, error: DThreadingError) -> None:
+    def _note_error(self, session: ClientSession | None, error: DThreadingError) -> None:
         """Records the error. If retrying is pointless, fails the calls that wait for a session to open."""
         self.trouble = error
         if isinstance(error, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
@@ -395,8 +397,8 @@ class Dialer:
             return bool(self.cluster) or self._route.was_away(self._finder.name)
         return isinstance(error, ProtocolError) or (isinstance(error, WrongGroup) and bool(self.cluster))
 
-    def _bury(self, now: float) -> None:
-        for _ in range(len(self._graves)):
-            until, link = self._graves.popleft()
+    def _close_dropped(self, now: float) -> None:
+        for _ in range(len(self._unclosed)):
+            until, link = self._unclosed.popleft()
             if not link.close(at_once=now >= until):
-                self._graves.append((until, link))
+                self._unclosed.append((until, link))

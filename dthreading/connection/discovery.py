@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dthreading.connection import embedded, embedded_start, resolve
 from dthreading.connection.client_credentials import with_credentials
 from dthreading.connection.group_check import GroupCheck
-from dthreading.connection.os_calls import NEVER, run_beside
+from dthreading.connection.os_calls import NEVER, run_in_thread
 from dthreading.connection.server_rotation import Route
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -50,19 +50,19 @@ class Finder:
 
     Args:
         settings: the servers, or the embedded group, and the secret.
-        luck: returns numbers in [0, 1).
+        jitter: returns numbers in [0, 1).
         wake: called from another thread when a look-up has ended.
 
     """
 
-    def __init__(self, settings: Settings, luck: Callable[[], float], wake: Callable[[], None]) -> None:
+    def __init__(self, settings: Settings, jitter: Callable[[], float], wake: Callable[[], None]) -> None:
         self._settings = settings
         self._wake = wake
         self._starter = embedded_start.Starter() if settings.embedded else None
-        self.route = Route(settings.servers or (embedded.server_name(),), luck)
+        self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""
         """The server that was tried last."""
-        self._one_group = GroupCheck(settings, wake)
+        self._group_check = GroupCheck(settings, wake)
         self._looking_up = ""
         self._give_up_at = 0.0
         self._running: dict[str, _Found] = {}
@@ -78,8 +78,8 @@ class Finder:
         """When `next` is due. The end of a look-up wakes the caller as well."""
         if self._looking_up and not self._running[self._looking_up]:
             return self._give_up_at
-        if self._one_group.asks:
-            return self._one_group.until
+        if self._group_check.is_waiting:
+            return self._group_check.until
         return self.route.dial_at
 
     def next(self, now: float) -> tuple[Endpoint, Identity | None] | None:
@@ -91,9 +91,9 @@ class Finder:
             WrongGroup: the servers belong to different groups.
 
         """
-        self._one_group.check()
+        self._group_check.check()
         if self._looking_up:
-            endpoint = self._looked_up(now)
+            endpoint = self._awaited_result(now)
         else:
             if self.route.begins:
                 self._look_at = dict.fromkeys(self._look_at, now)
@@ -104,7 +104,7 @@ class Finder:
             endpoint = resolve.numeric(self.name)
             if endpoint is None:
                 if self.name not in self._running:
-                    self._start(self.name)
+                    self._start_lookup(self.name)
                 self._looking_up = self.name
                 self._give_up_at = now + LOOK_UP_S
         if endpoint is None:
@@ -112,11 +112,11 @@ class Finder:
         host = self._hosts.get(endpoint.name, endpoint.host)
         return with_credentials(self._settings, endpoint._replace(sealed=self.name in self._relayed, host=host))
 
-    def doubts(self, welcome: Welcome, now: float) -> bool:
+    def starts_group_check(self, welcome: Welcome, now: float) -> bool:
         """Asks other servers for their group if need be. True: the current one must not be used until they have
         answered.
         """
-        return self._one_group.doubts(self.name, welcome, self.route.members, now)
+        return self._group_check.start(self.name, welcome, self.route.members, now)
 
     def encrypt(self) -> None:
         """Uses TLS for the current server from now on, since it is behind a relay."""
@@ -142,7 +142,7 @@ class Finder:
     def succeeded(self) -> None:
         """The group has accepted our session at the current server."""
         self.route.succeeded(self.name)
-        self._one_group.forget()
+        self._group_check.forget()
         if self._starter is not None:
             self._starter.found()
 
@@ -156,17 +156,17 @@ class Finder:
             if name == self._looking_up:
                 continue  # which `next` waits for
             if self._running.get(name):
-                found = self._take(name, now)
+                found = self._take_result(name, now)
                 if not isinstance(found, DThreadingError):
                     self.route.found([endpoint.name for endpoint in found])
             elif now >= look_at and name not in self._running:
                 try:
-                    self._start(name)
+                    self._start_lookup(name)
                 except GroupUnreachable:
                     self._look_at[name] = now + LOOK_AGAIN_S
         return min((at for name, at in self._look_at.items() if name not in self._running), default=NEVER)
 
-    def _take(self, name: str, now: float) -> list[Endpoint] | DThreadingError:
+    def _take_result(self, name: str, now: float) -> list[Endpoint] | DThreadingError:
         """The result of a finished lookup."""
         found = self._running.pop(name).popleft()
         lives_s = 0.0
@@ -177,15 +177,15 @@ class Finder:
             self._look_at[name] = now + (max(lives_s, LOOK_AGAIN_S_MIN) if lives_s else LOOK_AGAIN_S)
         return found
 
-    def _start(self, name: str) -> None:
+    def _start_lookup(self, name: str) -> None:
         found: _Found = deque()
         try:
-            run_beside(self._ask, name, found)
+            run_in_thread(self._resolve, name, found)
         except RuntimeError as error:  # too many threads
             raise GroupUnreachable(f"looking up {name} failed: {error}") from None
         self._running[name] = found
 
-    def _ask(self, name: str, found: _Found) -> None:
+    def _resolve(self, name: str, found: _Found) -> None:
         try:
             found.append(resolve.endpoints(name))
         except DThreadingError as error:
@@ -194,7 +194,7 @@ class Finder:
             found.append(GroupUnreachable(f"looking up {name} failed: {error}"))
         self._wake()
 
-    def _looked_up(self, now: float) -> Endpoint | None:
+    def _awaited_result(self, now: float) -> Endpoint | None:
         name = self._looking_up
         if not self._running[name]:
             if now >= self._give_up_at:
@@ -202,7 +202,7 @@ class Finder:
                 raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
             return None
         self._looking_up = ""
-        found = self._take(name, now)
+        found = self._take_result(name, now)
         if isinstance(found, DThreadingError):
             raise found
         self.route.found([endpoint.name for endpoint in found[1:]])

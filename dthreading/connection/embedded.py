@@ -81,7 +81,7 @@ def _owner(path: str) -> int | None:
         return None
 
 
-def _anothers() -> str:
+def _wrong_owner() -> str:
     """An error message if XDG_STATE_HOME or HOME belongs to another user; else ""."""
     for name in ("XDG_STATE_HOME", "HOME"):
         base = os.environ.get(name, "")
@@ -136,7 +136,7 @@ def private_folder(path: str) -> None:
         status = os.lstat(path)
     except OSError as error:
         raise GroupUnreachable(
-            (_anothers() if isinstance(error, PermissionError) else "")
+            (_wrong_owner() if isinstance(error, PermissionError) else "")
             or f"the embedded group needs the folder {path}, which cannot be made ({error.strerror}): set"
             " XDG_STATE_HOME, or name servers in DTHREADING_SERVERS"
         ) from None
@@ -178,6 +178,8 @@ def guard(server: str) -> None:
 
 def _refuse_others(path: str, status: os.stat_result) -> None:
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
-        raise GroupUnreachable(_anothers() or f"the folder {path} of the embedded group is not a folder of this user")
+        raise GroupUnreachable(
+            _wrong_owner() or f"the folder {path} of the embedded group is not a folder of this user"
+        )
     if stat.S_IMODE(status.st_mode) & 0o077:
         raise GroupUnreachable(f"others may enter the folder {path} of the embedded group: run chmod 700 on it")

@@ -48,7 +48,7 @@ class Starter:
         self._started_at: float | None = None
         self._output: Descriptor | None = None
         """The read end of the replica's standard output, which reaches EOF when the replica exits."""
-        self._said = b""
+        self._printed = b""
         """Its output so far: that it is ready, or why it exits, even if its log cannot be written."""
         self.hint = ""
         """A suffix for timeout errors: the usually harmless reason why the last start exited. May be empty."""
@@ -64,7 +64,7 @@ class Starter:
             self._check()
         elif self._started_at is None or now - self._started_at > START_AGAIN_S:
             self._started_at = now
-            self._said = b""
+            self._printed = b""
             self._output = Descriptor(raised(start(directory())))
 
     def found(self) -> None:
@@ -79,26 +79,26 @@ class Starter:
         """Raises if the replica has failed to start. Finding the lock taken is not a failure."""
         assert self._output is not None
         try:
-            came = os.read(self._output.number, 4096)
+            data = os.read(self._output.number, 4096)
         except BlockingIOError:
             return
-        if came:
-            self._said += came
+        if data:
+            self._printed += data
             return
         self._output.close()
         self._output = None
-        said = _last_of(self._said)
-        if not said.startswith(REFUSAL):
-            said = _last_line(f"{directory()}/{LOG_NAME}")
-        if said.startswith(REFUSAL) and "another process" in said:
-            self.hint = f"; {said.removeprefix(REFUSAL)}"
-        elif said.startswith(REFUSAL):
+        line = _last_of(self._printed)
+        if not line.startswith(REFUSAL):
+            line = _last_line(f"{directory()}/{LOG_NAME}")
+        if line.startswith(REFUSAL) and "another process" in line:
+            self.hint = f"; {line.removeprefix(REFUSAL)}"
+        elif line.startswith(REFUSAL):
             self._started_at = None
-            advice = f" Removing {directory()} starts an empty group." if "damaged" in said else ""
-            raise GroupUnreachable(f"the embedded group did not start: {said.removeprefix(REFUSAL)}{advice}")
-        if re.match(TRACEBACK_END, said):
+            advice = f" Removing {directory()} starts an empty group." if "damaged" in line else ""
+            raise GroupUnreachable(f"the embedded group did not start: {line.removeprefix(REFUSAL)}{advice}")
+        if re.match(TRACEBACK_END, line):
             self._started_at = None
-            raise GroupUnreachable(f"the embedded group did not start: {said} (more in {directory()}/{LOG_NAME})")
+            raise GroupUnreachable(f"the embedded group did not start: {line} (more in {directory()}/{LOG_NAME})")
 
 
 REFUSAL: Final = "dthreading-server: "
@@ -131,7 +131,7 @@ def start(data: str) -> int:
         import subprocess  # noqa: PLC0415 - slow, and the group is usually running
 
     private_folder(data)
-    command = [sys.executable, "-P", "-S", "-c", MAIN, *_places(), "--", "--embedded", data]
+    command = [sys.executable, "-P", "-S", "-c", MAIN, *_import_paths(), "--", "--embedded", data]
     log = f"{data}/{LOG_NAME}"
     with contextlib.suppress(OSError):
         if os.stat(log).st_size > LOG_BYTES_MAX:
@@ -164,7 +164,7 @@ def start(data: str) -> int:
     return reading
 
 
-def _places() -> list[str]:
+def _import_paths() -> list[str]:
     """The folders from which this program imported both packages and msgpack."""
     packages = os.path.dirname(os.path.dirname(__file__)), os.path.dirname(msgpack.__file__)
     return list(dict.fromkeys(os.path.dirname(os.path.realpath(package)) for package in packages))

@@ -40,10 +40,10 @@ __all__ = [
     "wait_at_exit",
 ]
 
-SAID_MAX: Final = LANES_PER_SESSION_MAX // 4
+SENT_MAX: Final = LANES_PER_SESSION_MAX // 4
 """The most calls of `say` in flight, since each takes a call slot. Further ones block until they are answered."""
 
-MOMENT_S: Final = 0.002
+EXIT_POLL_S: Final = 0.002
 """How often an exiting process checks for unanswered calls."""
 
 running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
@@ -186,14 +186,14 @@ def ask_now(question: Question) -> Answer:
 class SentCall:
     """A call that takes effect whether or not it is awaited. A failure that nobody awaits is logged."""
 
-    __slots__ = ("_failure", "_is_known", "_keeps", "_question", "_sleepers", "answer")
+    __slots__ = ("_failure", "_is_reported", "_keeps", "_question", "_sleepers", "answer")
 
     def __init__(self, question: Question, keeps: object) -> None:
         self._question = question
         self._keeps = keeps
         self._sleepers: list[_Sleeper] = []
         self._failure: Exception | None = None
-        self._is_known = False
+        self._is_reported = False
         self.answer: Answer | None = None
 
     def __await__(self) -> Generator[Any, None, None]:
@@ -203,7 +203,7 @@ class SentCall:
             if self in _unanswered:  # else the wake-up may have been missed
                 yield from sleeper.future
         if self._failure is not None:
-            self._is_known = True
+            self._is_reported = True
             raise self._failure
 
     def __del__(self) -> None:
@@ -212,8 +212,8 @@ class SentCall:
 
     def log_failure(self) -> None:
         """Logs the failure, unless it was already raised or logged."""
-        if self._failure is not None and not self._is_known:
-            self._is_known = True
+        if self._failure is not None and not self._is_reported:
+            self._is_reported = True
             logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
 
     def __str__(self) -> str:
@@ -242,7 +242,7 @@ def say(question: Question, keeps: object) -> SentCall:
 
     """
     said = SentCall(question, keeps)
-    if (running_loop() is None or len(_unanswered) >= SAID_MAX) and (client := runtime.client()).may_wait():
+    if (running_loop() is None or len(_unanswered) >= SENT_MAX) and (client := runtime.client()).may_wait():
         said.over(client.call_in_turn(question, client.settings.lease))
         return said
     _unanswered.add(said)
@@ -282,14 +282,14 @@ def _wait_for_answers() -> None:
     awaited = list(_unanswered)  # their finalizers would run too late
     until = monotonic() + runtime.client().settings.lease if awaited else 0.0
     while _unanswered and monotonic() < until:
-        sleep(MOMENT_S)
+        sleep(EXIT_POLL_S)
     for said in list(_unanswered):
         logger.error("%s may not have happened: the process ends, and the group has not answered", said)
     for said in awaited:
         said.log_failure()
 
 
-runtime.last_words.append(_wait_for_answers)
+runtime.exit_hooks.append(_wait_for_answers)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_unanswered.clear)
 
@@ -348,23 +348,23 @@ class _Sleeper:
     """A future of the running loop that another thread can wake.
 
     Args:
-        deserted: called instead if the loop is closed before the wake-up is delivered.
+        on_closed: called instead if the loop is closed before the wake-up is delivered.
 
     """
 
-    __slots__ = ("_inbox", "deserted", "future")
+    __slots__ = ("_inbox", "future", "on_closed")
 
-    def __init__(self, deserted: Callable[[], object] | None) -> None:
+    def __init__(self, on_closed: Callable[[], object] | None) -> None:
         loop = asyncio.get_running_loop()
         self.future: asyncio.Future[None] = loop.create_future()
-        self.deserted = deserted
+        self.on_closed = on_closed
         self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
 
     def wake(self) -> None:
         inbox = self._inbox
         inbox.sleepers.append(self)
-        if not inbox.is_announced:
-            inbox.is_announced = True
+        if not inbox.is_scheduled:
+            inbox.is_scheduled = True
             with contextlib.suppress(RuntimeError):  # the loop is closed, and drops the delivery
                 self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
 
@@ -374,11 +374,11 @@ class _Inbox:
 
     def __init__(self) -> None:
         self.sleepers: deque[_Sleeper] = deque()
-        self.is_announced = False
+        self.is_scheduled = False
         """A delivery is scheduled."""
 
     def take(self) -> Generator[_Sleeper]:
-        self.is_announced = False
+        self.is_scheduled = False
         with contextlib.suppress(IndexError):
             while True:
                 yield self.sleepers.popleft()
@@ -401,8 +401,8 @@ class _Delivery:
 
     def __del__(self) -> None:
         for sleeper in self._inbox.take() if self._inbox is not None else ():
-            if sleeper.deserted is not None:
-                sleeper.deserted()
+            if sleeper.on_closed is not None:
+                sleeper.on_closed()
 
 
 _inboxes: Final[weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Inbox]] = weakref.WeakKeyDictionary()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.connection import resolve
 from dthreading.connection.admin_client import meet
-from dthreading.connection.os_calls import run_beside
+from dthreading.connection.os_calls import run_in_thread
 from dthreading.errors import DThreadingError, WrongGroup
 from dthreading.wire.group_ids import descends
 
@@ -44,7 +44,7 @@ class GroupCheck:
     def __init__(self, settings: Settings, wake: Callable[[], None]) -> None:
         self._settings = settings
         self._wake = wake
-        self._met: tuple[str, Welcome] | None = None
+        self._first: tuple[str, Welcome] | None = None
         """The server whose `Welcome` started the current check."""
         self._asked: set[str] = set()
         self._answers: dict[str, Welcome | None] = {}
@@ -53,26 +53,26 @@ class GroupCheck:
         """The deadline for the answers."""
 
     @property
-    def asks(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether some servers have not answered yet."""
         return len(self._answers) < len(self._asked)
 
-    def doubts(self, server: str, welcome: Welcome, known: tuple[str, ...], now: float) -> bool:
+    def start(self, server: str, welcome: Welcome, known: tuple[str, ...], now: float) -> bool:
         """Asks those configured servers and previously `known` members that `welcome` does not list. Returns whether
         there are any.
         """
-        members = set[object]().union(*map(_places, (server, *welcome.servers)))
+        members = set[object]().union(*map(_addresses, (server, *welcome.servers)))
         listed = (*self._settings.servers, *known)
-        others = {other for other in listed if members.isdisjoint(_places(other))} - self._asked
+        others = {other for other in listed if members.isdisjoint(_addresses(other))} - self._asked
         if not welcome.servers or not others:
             return False
-        self._met = server, welcome
+        self._first = server, welcome
         self._answers[server] = welcome
         self._asked |= {server, *others}
         self.until = now + ANSWER_S
         for other in others:
             try:
-                run_beside(self._ask, other, self._answers)
+                run_in_thread(self._ask, other, self._answers)
             except RuntimeError:  # too many threads
                 self._ask(other, self._answers)
         return True
@@ -84,12 +84,12 @@ class GroupCheck:
             WrongGroup: one of them belongs to another group.
 
         """
-        if self._met is None:
+        if self._first is None:
             return
-        (server, ours), self._met = self._met, None
+        (server, ours), self._first = self._first, None
         for other in self._asked:
             theirs = self._answers.setdefault(other, None)
-            if theirs is not None and _are_two(ours, theirs):
+            if theirs is not None and _conflict(ours, theirs):
                 self.forget()  # it may be corrected before the next try
                 raise WrongGroup(
                     f"the list of servers names two groups, so no lock would be safe: {server} belongs to the group"
@@ -111,7 +111,7 @@ class GroupCheck:
             self._wake()
 
 
-def _are_two(one: Welcome, other: Welcome) -> bool:
+def _conflict(one: Welcome, other: Welcome) -> bool:
     """Whether two groups may both grant locks: not if one is unformed, or was replaced by the other and has no
     leader.
     """
@@ -123,7 +123,7 @@ def _are_two(one: Welcome, other: Welcome) -> bool:
     return not is_over
 
 
-def _places(server: str) -> set[object]:
+def _addresses(server: str) -> set[object]:
     """The addresses that `server` may have, without a DNS lookup: `localhost` stands for two."""
     host, _, port = server.rpartition(":")
     names = [f"{address}:{port}" for address in resolve.LOOPBACK] if host == "localhost" else [server]

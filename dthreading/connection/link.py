@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from dthreading.session import PendingCall
     from dthreading.wire.identity import Identity
 
-__all__ = ["LAST_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]
+__all__ = ["LAST_WRITE_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]
 
 READ_BYTES: Final = 65536
 """What one read takes at most: a larger buffer would be mapped and unmapped on each call."""
 
-LAST_S: Final = 0.5
+LAST_WRITE_S: Final = 0.5
 """How long a final flush waits for another thread's write, which is nearly done."""
 
 STUCK_S: Final = 1.0
@@ -144,7 +144,7 @@ class Link:
 
     def _write(self, flags: int = NO_SIGNAL) -> None:
         self.written += 1
-        data = self.unsent or self._waiting()
+        data = self.unsent or self._take_outbox()
         if not data:
             return
         if not self._is_ours():
@@ -164,7 +164,7 @@ class Link:
         self.broken = self.broken or f"this program has closed the connection to {self.name}"
         return False
 
-    def _waiting(self) -> bytes:
+    def _take_outbox(self) -> bytes:
         """Removes frames from the outbox, up to about `WRITE_BYTES`, and joins them."""
         outbox = self.outbox
         try:
@@ -198,12 +198,12 @@ class Link:
         try:
             return self._decoder.feed(data)
         except ProtocolError:
-            if not self.spoiled:
+            if not self.is_corrupt:
                 raise
             return []
 
     @property
-    def spoiled(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
         return self._decoder.broken is not None
 
@@ -217,7 +217,7 @@ class Link:
 
     def flush_last(self, flags: int = NO_SIGNAL) -> None:
         """Flushes before the connection or the process may end. Waits briefly if another thread is writing."""
-        if not self.flush(flags) and self.broken is None and self._writing.acquire(True, LAST_S):
+        if not self.flush(flags) and self.broken is None and self._writing.acquire(True, LAST_WRITE_S):
             self._writing.release()
             self.flush(flags)
 
@@ -242,9 +242,9 @@ class Link:
             self.connecting = False
             self._connected()
         else:
-            self._write_on()
+            self._write_unsent()
 
-    def _write_on(self) -> None:
+    def _write_unsent(self) -> None:
         if self._writing.acquire(blocking=False):
             try:
                 self._write()
@@ -254,12 +254,12 @@ class Link:
 
     def _connected(self) -> None:
         """Starts the handshake."""
-        self._greet(self._look_at_peer())
+        self._greet(self._identify_peer())
 
     def _greet(self, binding: Binding) -> None:
-        self._say(self._connector.hello(binding))
+        self._send(self._connector.hello(binding))
 
-    def _say(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         self.outbox.append(frame(encode(message)))
         self.flush()
 
@@ -293,9 +293,9 @@ class Link:
         match message:
             case Challenge() | BoundChallenge() if not self._connector.satisfied:
                 try:
-                    self._say(self._connector.challenged(message))
+                    self._send(self._connector.challenged(message))
                 except NotAuthenticated as error:
-                    self._say(self._connector.parting(error))
+                    self._send(self._connector.parting(error))
                     raise
             case Welcome() if self._connector.satisfied:  # or an impostor could skip the challenge
                 self.welcome = message
@@ -303,7 +303,7 @@ class Link:
             case _:
                 raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
 
-    def _look_at_peer(self) -> Binding:
+    def _identify_peer(self) -> Binding:
         try:
             address = self.socket.getpeername()
         except OSError:  # already closed, which the next write reports
@@ -327,18 +327,18 @@ class Link:
         if self.broken is None:
             self.broken = "this client closed it"
         if at_once:
-            self._let_go()
+            self._close_socket()
             return True
         if not self.role.take() or not self._writing.acquire(blocking=False):
             if self._descriptor.is_ours():
                 with contextlib.suppress(OSError):
                     self.socket.shutdown(socket.SHUT_RDWR)
             return False
-        self._let_go()
+        self._close_socket()
         self._writing.release()
         return True
 
-    def _let_go(self) -> None:
+    def _close_socket(self) -> None:
         self._descriptor.close()
         self.socket.detach()
 

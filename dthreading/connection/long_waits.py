@@ -30,10 +30,10 @@ __all__ = ["LONG_S", "endless", "sleep"]
 LONG_S: Final = 2.0
 """A wait that lasts longer is worth a log line."""
 
-TOLD_MAX: Final = 8
+LOGGED_MAX: Final = 8
 """The most ongoing waits that are logged: a thousand threads may wait at once, for one lock or for as many."""
 
-_told: Final[dict[tuple[str, str], PendingCall]] = {}
+_logged: Final[dict[tuple[str, str], PendingCall]] = {}
 """The logged wait of each object. Dict operations are atomic, so it needs no lock."""
 
 endless: Final[dict[object, tuple[PendingCall, int]]] = {}
@@ -45,17 +45,17 @@ whose tasks are all blocked with it.
 def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
     """Sleeps until `call` is woken, or for `most_s` seconds (-1: for ever). Returns early once, after `LONG_S`."""
     if call.is_long and (most_s < 0 or call.policy.interrupt_keeps):  # a Condition's waiter needs its lock back
-        _wait_noted(call, most_s)
+        _wait_registered(call, most_s)
     elif call.is_long or 0 <= most_s <= LONG_S:
         _wait(call, most_s)
     elif not _wait(call, LONG_S):
         call.is_long = True
-        if call.policy is ACQUIRE and logger.hears(INFO) and not _is_logging() and _is_first(call):
+        if call.policy is ACQUIRE and logger.is_enabled(INFO) and not _is_logging() and _is_first(call):
             with contextlib.suppress(RuntimeError):  # too many threads
-                Thread(target=_tell, args=(call, settings), name="dthreading-log", daemon=True).start()
+                Thread(target=_log_holders, args=(call, settings), name="dthreading-log", daemon=True).start()
 
 
-def _wait_noted(call: PendingCall, most_s: float) -> None:
+def _wait_registered(call: PendingCall, most_s: float) -> None:
     thread = thread_token()
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     blocked = (thread, (running_loop and running_loop()) or thread)
@@ -86,19 +86,19 @@ def _is_logging() -> bool:
 
 def _is_first(call: PendingCall) -> bool:
     """Registers `call` as logged, unless a wait for the same object is already, or too many others are."""
-    for place, former in list(_told.items()):
+    for place, former in list(_logged.items()):
         if former.settled or former.abandoned:
-            _told.pop(place, None)
+            _logged.pop(place, None)
     place = (call.target.namespace, call.target.name)
-    if len(_told) >= TOLD_MAX or _told.setdefault(place, call) is not call:
+    if len(_logged) >= LOGGED_MAX or _logged.setdefault(place, call) is not call:
         return False
-    if len(_told) > TOLD_MAX:  # a race with other threads
-        del _told[place]
+    if len(_logged) > LOGGED_MAX:  # a race with other threads
+        del _logged[place]
         return False
     return True
 
 
-def _tell(call: PendingCall, settings: Settings) -> None:
+def _log_holders(call: PendingCall, settings: Settings) -> None:
     target = call.target
     try:
         objects = ask_any(settings, "locks", (target.name,))
@@ -120,9 +120,9 @@ def _holders(known: dict[str, Any], call: PendingCall) -> str:
         _, thread = call.arguments
         if known["thread"] == thread:
             return "that very thread, which waits for itself: an RLock may be taken again by who has it, a Lock may not"
-    told = [
+    names = [
         "this process" if holder["session"] == here else f"{holder['label'] or '?'!r} (session {holder['session']})"
         for holder in known["holders"]
     ]
-    more = [f"{len(told) - TOLD_MAX} more"] if len(told) > TOLD_MAX else []
-    return ", ".join(told[:TOLD_MAX] + more)
+    more = [f"{len(names) - LOGGED_MAX} more"] if len(names) > LOGGED_MAX else []
+    return ", ".join(names[:LOGGED_MAX] + more)

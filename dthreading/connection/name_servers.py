@@ -68,7 +68,7 @@ class NameServers:
 
     def services(self, domain: str) -> list[Service]:
         """The replicas of that domain in the order to try; empty if no SRV records are found."""
-        for name in self._whole(domain):
+        for name in self._candidates(domain):
             if found := self._ask(f"{SERVICE}.{name}", "SRV"):
                 records = sorted(found, key=lambda record: (record.priority, -record.weight))
                 return [Service(record.target.to_text(), record.port, found.ttl) for record in records]
@@ -76,12 +76,12 @@ class NameServers:
 
     def addresses(self, host: str) -> list[str]:
         """All addresses of the host. (The additional records of an SRV answer may be incomplete.)"""
-        for name in self._whole(host):
+        for name in self._candidates(host):
             if found := [record.address for kind in ("A", "AAAA") for record in self._ask(name, kind) or ()]:
                 return found
         return []
 
-    def _whole(self, name: str) -> list[str]:
+    def _candidates(self, name: str) -> list[str]:
         """The fully qualified candidates for `name`, in the system's order."""
         if name.endswith("."):
             return [name]
@@ -125,12 +125,12 @@ def _resolv_conf() -> tuple[list[tuple[str, int]], list[str], int]:
     """The system's name servers, search list and `ndots`."""
     servers, search, ndots = [], [socket.gethostname().partition(".")[2]], 1
     rows = [*rows_of(RESOLV_CONF), ["options", *os.environ.get("RES_OPTIONS", "").split()]]
-    for word, *values in rows:
-        if word == "nameserver" and values and is_numeric(values[0]):
+    for keyword, *values in rows:
+        if keyword == "nameserver" and values and is_numeric(values[0]):
             servers.append((values[0], PORT))
-        elif word in {"search", "domain"}:
+        elif keyword in {"search", "domain"}:
             search = values
-        elif word == "options":
+        elif keyword == "options":
             for option, _, number in (value.partition(":") for value in values):
                 if option == "ndots" and number.isdecimal():
                     ndots = int(number)

@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from types import TracebackType
 
-__all__ = ["INFO", "by_another", "complain", "finish", "logger"]
+__all__ = ["INFO", "finish", "in_background", "logger", "report_exception"]
 
-UNTOLD_MAX: Final = 1000
+QUEUED_MAX: Final = 1000
 """The most records that are queued behind a blocked handler. The oldest are dropped."""
 
-LAST_S: Final = 1.0
+FINISH_S: Final = 1.0
 """How long an exiting process waits for a handler."""
 
 
-def complain() -> None:
+def report_exception() -> None:
     """Reports the current exception, raised by user code, through `threading.excepthook`. This thread continues."""
     with contextlib.suppress(BaseException):
         threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), threading.current_thread())))
@@ -39,12 +39,12 @@ class _Worker:
     """Runs functions in order, in a thread that exits when the queue is empty."""
 
     def __init__(self) -> None:
-        self._untold: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque(maxlen=UNTOLD_MAX)
+        self._queue: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque(maxlen=QUEUED_MAX)
         self._running = _thread.allocate_lock()
         """Held on behalf of the thread that runs them."""
 
-    def tell(self, call: Callable[..., object], *arguments: Any) -> None:
-        self._untold.append((call, arguments))
+    def submit(self, call: Callable[..., object], *arguments: Any) -> None:
+        self._queue.append((call, arguments))
         if self._running.acquire(blocking=False):
             try:
                 threading.Thread(target=self._run, name="dthreading-log", daemon=True).start()
@@ -54,45 +54,45 @@ class _Worker:
     def _run(self) -> None:
         begun = True
         while begun:
-            while self._untold:
-                call, arguments = self._untold.popleft()
+            while self._queue:
+                call, arguments = self._queue.popleft()
                 try:
                     call(*arguments)
                 except BaseException:  # noqa: BLE001 - sys.exit() in a handler, too
-                    complain()
+                    report_exception()
             self._running.release()
-            begun = bool(self._untold) and self._running.acquire(blocking=False)  # more may have been queued since
+            begun = bool(self._queue) and self._running.acquire(blocking=False)  # more may have been queued since
 
 
-_teller = _Worker()
-_silent: Final[set[int]] = set()
+_worker = _Worker()
+_serving: Final[set[int]] = set()
 """Threads whose records are handled by the worker."""
 
 
 @contextlib.contextmanager
-def by_another() -> Iterator[None]:
+def in_background() -> Iterator[None]:
     """Within this block, the calling thread's records are handled by the worker."""
     me = _thread.get_ident()
-    _silent.add(me)
+    _serving.add(me)
     try:
         yield
     finally:
-        _silent.discard(me)
+        _serving.discard(me)
 
 
-def _tell(call: Callable[..., object], *arguments: Any) -> None:
-    if _thread.get_ident() in _silent:
-        _teller.tell(call, *arguments)
+def _dispatch(call: Callable[..., object], *arguments: Any) -> None:
+    if _thread.get_ident() in _serving:
+        _worker.submit(call, *arguments)
     else:
         call(*arguments)
 
 
 def finish() -> None:
     """Waits briefly until all records are handled, because the process is about to exit."""
-    told = _thread.allocate_lock()
-    told.acquire()
-    _tell(told.release)
-    told.acquire(True, LAST_S)
+    done = _thread.allocate_lock()
+    done.acquire()
+    _dispatch(done.release)
+    done.acquire(True, FINISH_S)
 
 
 DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40
@@ -107,9 +107,9 @@ class _Logger:
     would.
     """
 
-    def hears(self, level: int) -> bool:
+    def is_enabled(self, level: int) -> bool:
         """Whether a record of that level would be handled."""
-        logger = _of_program()
+        logger = _real_logger()
         return level >= WARNING if logger is None else logger.isEnabledFor(level)
 
     def debug(self, text: str, *arguments: object) -> None:
@@ -130,26 +130,26 @@ class _Logger:
     def _log(
         self, level: int, text: str, arguments: tuple[object, ...], exc_info: BaseException | bool | None = None
     ) -> None:
-        if not self.hears(level):
+        if not self.is_enabled(level):
             return
         error = sys.exception() if isinstance(exc_info, bool) else exc_info
         shown = None if error is None else (type(error), error, error.__traceback__)
-        logger = _of_program()
+        logger = _real_logger()
         if logger is None:
-            _tell(_show, text, arguments, shown)
+            _dispatch(_show, text, arguments, shown)
             return
         caller = sys._getframe(2)  # noqa: SLF001 - as `logging` itself finds it
         code = caller.f_code
         record = logger.makeRecord(
             logger.name, level, code.co_filename, caller.f_lineno, text, arguments, shown, code.co_name
         )
-        _tell(logger.handle, record)
+        _dispatch(logger.handle, record)
 
 
 _found: Final[list[logging.Logger]] = []
 
 
-def _of_program() -> logging.Logger | None:
+def _real_logger() -> logging.Logger | None:
     """The real logger; None if the program has not imported `logging`, or is still importing it."""
     if not _found:
         get = getattr(sys.modules.get("logging"), "getLogger", None)
@@ -174,20 +174,20 @@ def _show(
 logger: Final = _Logger()
 
 
-def _begin_anew() -> None:
+def _after_fork_in_child() -> None:
     """The child has only one thread."""
-    global _teller  # noqa: PLW0603 - the old worker's thread stayed in the parent
-    _teller = _Worker()
-    _silent.clear()
+    global _worker  # noqa: PLW0603 - the old worker's thread stayed in the parent
+    _worker = _Worker()
+    _serving.clear()
 
 
-def _ask_ahead() -> None:
+def _before_fork() -> None:
     """Fills the level cache of `logging`. A cache miss takes its lock, which is held across a fork, and the child's
     first hooks may call the group before it is released.
     """
     for level in (DEBUG, INFO, WARNING, ERROR):
-        logger.hears(level)
+        logger.is_enabled(level)
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_ask_ahead, after_in_child=_begin_anew)
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)

@@ -31,19 +31,19 @@ __all__ = [
     "Descriptor",
     "Pipe",
     "Thread",
-    "check_room",
+    "boottime",
+    "check_stack_room",
     "check_threads",
     "monotonic",
-    "never_asleep",
     "poll",
     "raised",
-    "run_beside",
+    "run_in_thread",
     "sleep",
 ]
 
 monotonic: Final = functools.partial(time.monotonic)
 sleep: Final = functools.partial(time.sleep)
-never_asleep: Final[Callable[[], float]] = (
+boottime: Final[Callable[[], float]] = (
     monotonic if SLEEPLESS_CLOCK is None else functools.partial(time.clock_gettime, SLEEPLESS_CLOCK)
 )
 """A clock that goes on while the machine is suspended."""
@@ -118,7 +118,7 @@ def check_threads() -> None:
         )
 
 
-def run_beside(work: Callable[..., object], *arguments: object) -> None:
+def run_in_thread(work: Callable[..., object], *arguments: object) -> None:
     """Runs `work` in a new thread. At interpreter shutdown no thread can be started, so it runs in this one, which no
     other waits for then.
 
@@ -132,16 +132,16 @@ def run_beside(work: Callable[..., object], *arguments: object) -> None:
         work(*arguments)
 
 
-ROOM: Final = 14
+STACK_ROOM: Final = 14
 """Stack frames: more than a caller needs to read its own answer, down to the codec."""
 
 
-def check_room(levels: int = ROOM) -> None:
+def check_stack_room(levels: int = STACK_ROOM) -> None:
     """Raises RecursionError if fewer than `levels` frames are left. Waiting for the service thread takes fewer frames
     than reading one's own answer, as the release may have to. A deep recursion must not acquire what it cannot release.
     """
     if levels:
-        check_room(levels - 1)
+        check_stack_room(levels - 1)
 
 
 class Descriptor:

@@ -134,7 +134,7 @@ def _read(
                 return
             _take(link, call, clock)
             call.taking = False
-            if link.inbox or link.spoiled:
+            if link.inbox or link.is_corrupt:
                 wake()
             if call.settled:
                 role.idle.append(poll)

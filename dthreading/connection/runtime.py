@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from dthreading.session import Target
 
-__all__ = ["TIMEOUT_MAX", "Client", "client", "drop", "forking_thread", "has_group", "last_words", "thread_token"]
+__all__ = ["TIMEOUT_MAX", "Client", "client", "drop", "exit_hooks", "forking_thread", "has_group", "thread_token"]
 
 _CLIENT: Final = "client"
 _clients: Final[dict[str, Client]] = {}
@@ -69,13 +69,13 @@ def forking_thread() -> int:
     return _first_thread[0][1]
 
 
-last_words: Final[list[Callable[[], object]]] = []
+exit_hooks: Final[list[Callable[[], object]]] = []
 """Called at exit, while the process still has its session."""
 
 
 def _at_exit() -> None:
-    for say in last_words:
-        say()
+    for hook in exit_hooks:
+        hook()
     present = _clients.get(_CLIENT)
     if present is not None:
         present.say_goodbye()

@@ -31,13 +31,13 @@ __all__ = ["SecureLink"]
 class _Decrypter(FrameDecoder):
     """Decrypts received bytes, and splits them into frames."""
 
-    def __init__(self, opened: Callable[[bytes | bytearray | memoryview], bytes], body_bytes_max: int) -> None:
+    def __init__(self, decrypt: Callable[[bytes | bytearray | memoryview], bytes], body_bytes_max: int) -> None:
         super().__init__(body_bytes_max)
-        self._opened = opened
+        self._decrypt = decrypt
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
         try:
-            plain = self._opened(data)
+            plain = self._decrypt(data)
         except ProtocolError as error:
             self._broken = str(error)
             raise
@@ -51,13 +51,13 @@ class SecureLink(Link):
         self._channel = tls_channel.dial(identity, endpoint.host)  # first: its certificate files may be missing
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
-        self._decoder = _Decrypter(self._open, HANDSHAKE_FRAME_BYTES_MAX)
+        self._decoder = _Decrypter(self._decrypt, HANDSHAKE_FRAME_BYTES_MAX)
         self._greeted = False
 
     # --- any thread
 
-    def _waiting(self) -> bytes:
-        data = super()._waiting()
+    def _take_outbox(self) -> bytes:
+        data = super()._take_outbox()
         if not data:
             return b""
         if not self._lock.acquire(timeout=STUCK_S):
@@ -68,7 +68,7 @@ class SecureLink(Link):
         finally:
             self._lock.release()
 
-    def _open(self, data: bytes | bytearray | memoryview) -> bytes:
+    def _decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         if not self._lock.acquire(timeout=STUCK_S):
             raise ProtocolError("a thread did not come back from a write")
         try:
@@ -79,11 +79,11 @@ class SecureLink(Link):
     # --- the service thread, which is the only user until the handshake is done
 
     def _connected(self) -> None:
-        self._look_at_peer()
+        self._identify_peer()
         with contextlib.suppress(OSError):  # the connection has already ended
             self.watched = dead_peers.watch(self.socket)
         self._channel.decrypt(b"")
-        self._go_on()
+        self._continue_handshake()
 
     def read(self, *, receive: bool = True) -> list[Message]:
         try:
@@ -95,13 +95,13 @@ class SecureLink(Link):
         if not self._greeted:
             if self.broken is not None:
                 self.broken = f"{self.broken} instead of encrypting it: its log says why"
-            self._go_on()
+            self._continue_handshake()
         return messages
 
-    def _go_on(self) -> None:
+    def _continue_handshake(self) -> None:
         """Continues the TLS handshake, and starts ours when that is done."""
         self.unsent += self._channel.leaving()
-        self._write_on()
+        self._write_unsent()
         if self._channel.established:
             self._greeted = True
             self._greet(self._channel.binding)

@@ -34,16 +34,16 @@ class Route:
 
     Args:
         servers: as configured, in the order to try.
-        luck: returns numbers in [0, 1), which spread out the clients' reconnects.
+        jitter: returns numbers in [0, 1), which spread out the clients' reconnects.
 
     """
 
-    def __init__(self, servers: Sequence[str], luck: Callable[[], float]) -> None:
+    def __init__(self, servers: Sequence[str], jitter: Callable[[], float]) -> None:
         self._configured = tuple(servers)
         self._servers = list(servers)
         self._found: tuple[str, ...] = ()
-        self._told: tuple[str, ...] = ()
-        self._luck = luck
+        self._members: tuple[str, ...] = ()
+        self._jitter = jitter
         self._leader = ""
         self._at = 0
         self._tried = 0
@@ -68,7 +68,7 @@ class Route:
     @property
     def members(self) -> tuple[str, ...]:
         """The members of the group, as last reported by a replica."""
-        return self._told
+        return self._members
 
     def next(self, now: float) -> str:
         """The server to dial now: the leader, else the next that did not fail a moment ago, else just the next."""
@@ -81,11 +81,11 @@ class Route:
         if self._leader and self._usable(self._leader, now):
             return self._leader
         for _ in self._servers:
-            if self._usable(server := self._turn(), now):
+            if self._usable(server := self._rotate(), now):
                 return server
-        return self._turn()
+        return self._rotate()
 
-    def _turn(self) -> str:
+    def _rotate(self) -> str:
         server = self._servers[self._at % len(self._servers)]
         self._at += 1
         return server
@@ -102,7 +102,7 @@ class Route:
             self.dial_at = now
             return
         pause = min(DELAY_FIRST_S * 2 ** min(rounds - 1, 10), DELAY_MAX_S)
-        self.dial_at = now + pause * (0.5 + self._luck() / 2)
+        self.dial_at = now + pause * (0.5 + self._jitter() / 2)
 
     def refused(self, server: str, *, by_group: bool) -> bool:
         """Notes a rejection. True: no other server is likely to accept us, so waiting is pointless.
@@ -135,8 +135,8 @@ class Route:
 
     def told(self, servers: Sequence[str]) -> None:
         """Sets the members as a replica reports them. They are tried last."""
-        self._told = tuple(servers)
-        self._list()
+        self._members = tuple(servers)
+        self._merge_servers()
 
     def found(self, servers: Sequence[str]) -> None:
         """Sets the members as DNS reports them. If some are new they are tried next, since all members that were known
@@ -145,10 +145,10 @@ class Route:
         if not set(self._servers).issuperset(servers):
             self._at = len(self._configured)
         self._found = tuple(servers)
-        self._list()
+        self._merge_servers()
 
-    def _list(self) -> None:
-        self._servers = list(dict.fromkeys((*self._configured, *self._found, *self._told)))[:SERVERS_MAX]
+    def _merge_servers(self) -> None:
+        self._servers = list(dict.fromkeys((*self._configured, *self._found, *self._members)))[:SERVERS_MAX]
 
     def leads(self, server: str) -> None:
         """Sets the leader as a replica reports it; "" if it does not know."""

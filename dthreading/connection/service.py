@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Service"]
 
-ASIDE_PER_LEASE: Final = 8
+INNER_TURNS_PER_LEASE: Final = 8
 """How often per lease to take a turn of an inner client: three times for each of its keepalives."""
 
 STOP_S: Final = 2.0
@@ -57,7 +57,7 @@ CONFIRM_S: Final = 0.001
 WATCHED_DOUBT_S: Final = 0.2
 """How long a lease may be in doubt if `on_lost` is set: its user wants work to stop when the lock is gone."""
 
-OTHERS_TURN_S: Final = 0.05
+SERVE_RETRY_S: Final = 0.05
 """How long a caller sleeps while another caller serves, before it checks whether that one has left."""
 
 LAST_CALLS_S: Final = 10.0
@@ -66,7 +66,7 @@ thread holds, must not keep the process alive for ever.
 """
 
 
-def _luck() -> float:
+def _jitter() -> float:
     """A random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
     return int.from_bytes(os.urandom(4), "big") / 2**32
 
@@ -91,17 +91,17 @@ class Service:
         self._label = label
         self._clock = clock
         self._doubt_s = min(settings.patience, NEVER if settings.on_lost is None else WATCHED_DOUBT_S)
-        self._nap: Callable[[float], object] = sleep
+        self._sleep: Callable[[float], object] = sleep
         self._waker = Waker()
         self.wake = self._waker.wake
         """Wakes the service thread, from any thread."""
-        self._finder = Finder(settings, _luck, self.wake)
+        self._finder = Finder(settings, _jitter, self.wake)
         self.dialer = Dialer(self._finder, settings.lease, fresh=present_nonce if settings.embedded else fresh_nonce)
         self._requests: deque[tuple[Callable[[Any], None], Any]] = deque()
-        self._obeying = False
+        self._in_request = False
         self._unused = UnusedObjects()
         self._reporter = Reporter(settings)
-        self._keeper = reader.Reader()
+        self._reader = reader.Reader()
         self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
         self.duties: list[Callable[[float], float | None]] = []
@@ -121,7 +121,7 @@ class Service:
         """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
         self.turning = False
         """Whether that thread is inside `turn`, which is not reentrant."""
-        self.aside: Callable[[], None] | None = None
+        self.inner_turn: Callable[[], None] | None = None
         """Called once a turn if an inner client shares this thread: see `Client._stand_in`."""
         self.ended = _thread.allocate_lock()
         """Released when the thread exits."""
@@ -139,11 +139,11 @@ class Service:
 
     def submit(self, call: PendingCall) -> None:
         """Begins a call that its own thread could not."""
-        self._ask(self._submit, call)
+        self._request(self._submit, call)
 
     def is_behind(self) -> bool:
         """Whether the service thread has unfinished requests."""
-        return bool(self._requests) or self._obeying
+        return bool(self._requests) or self._in_request
 
     def interrupted(self, call: PendingCall) -> None:
         """Cleans up after a caller that got an exception, at any step."""
@@ -152,7 +152,7 @@ class Service:
 
     def withdraw(self, call: PendingCall) -> None:
         """Withdraws a call that has timed out. Its caller waits for the final answer."""
-        self._ask(self._withdraw, call)
+        self._request(self._withdraw, call)
 
     def abandon(self, call: PendingCall) -> None:
         """Undoes a call whose caller has stopped waiting."""
@@ -160,7 +160,7 @@ class Service:
         if call.session is not None:
             # At once, before the caller's next call borrows this very call slot.
             call.session.reclaim(call)
-        self._ask(self._abandon, call)
+        self._request(self._abandon, call)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Notes an unused target for a later turn. For finalizers, so it wakes nobody."""
@@ -170,13 +170,13 @@ class Service:
 
     def when_open(self, lock: Any) -> None:
         """Releases `lock` once a session is open."""
-        self._ask(self._open, lock)
+        self._request(self._open, lock)
 
     def add_duty(self, duty: Callable[[float], float | None]) -> None:
         """Adds to `duties`."""
-        self._ask(self.duties.append, duty)
+        self._request(self.duties.append, duty)
 
-    def _ask(self, action: Callable[[Any], None], argument: Any) -> None:
+    def _request(self, action: Callable[[Any], None], argument: Any) -> None:
         self._requests.append((action, argument))
         self.start()
         self.wake()
@@ -189,7 +189,7 @@ class Service:
             if not session.in_doubt(self._clock()):
                 break
             self.wake()
-            self._nap(DOUBT_S)
+            self._sleep(DOUBT_S)
         return session.holds(self._clock())
 
     def received(self, call: PendingCall) -> bool:
@@ -228,7 +228,7 @@ class Service:
             self.threaded = False  # interpreter shutdown: no more threads can be started
         finally:
             if thread.ident is None:
-                self._started(thread)
+                self._not_starting(thread)
 
     def take_over(self) -> None:
         """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
@@ -251,7 +251,7 @@ class Service:
         if left <= 0:
             raise GroupUnreachable(f"{call}: the interpreter is shutting down")
         if not self._serving.acquire(blocking=False):
-            call.wake.acquire(True, OTHERS_TURN_S)
+            call.wake.acquire(True, SERVE_RETRY_S)
             return
         former, self.ident = self.ident, _thread.get_ident()
         try:
@@ -265,18 +265,18 @@ class Service:
         me = _thread.get_ident()
         return me == self.ident or (bool(self.starting) and me in [thread.ident for thread in self.starting])
 
-    def _started(self, thread: threading.Thread) -> None:
+    def _not_starting(self, thread: threading.Thread) -> None:
         """Removes it from `starting`. Both threads do so if the starter is interrupted just after the start."""
         with contextlib.suppress(ValueError):
             self.starting.remove(thread)
 
     def _run(self) -> None:
-        self._started(threading.current_thread())
+        self._not_starting(threading.current_thread())
         if not self._claim.acquire(blocking=False):
             return
         self.ident = _thread.get_ident()
         try:
-            with notifier.by_another():
+            with notifier.in_background():
                 while not self.stopped:
                     self._turn_safely()
         finally:
@@ -287,8 +287,8 @@ class Service:
         """No error may end the thread: nothing else would serve the callers."""
         try:
             self.turn()
-            if self.aside is not None:
-                self.aside()
+            if self.inner_turn is not None:
+                self.inner_turn()
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
             self._errors.recover(error, self.session)
             self.wake_callers()
@@ -306,7 +306,7 @@ class Service:
     def _turn(self, most_s: float) -> None:
         now = self._clock()
         self._waker.begin()
-        session = self.look_around(now)
+        session = self.do_due_work(now)
         if session is not None and not session.over:
             most_s = min(most_s, self._finder.look_again(now) - now)
         if self.stopped:
@@ -315,22 +315,22 @@ class Service:
         self._waker.listen(poll)
         link = self.dialer.current
         if link is not None:
-            reads = self._keeper.reads(link, session, now)
+            reads = self._reader.reads(link, session, now)
             if not reads:
-                most_s = min(most_s, self._keeper.look_at(now) - now)
+                most_s = min(most_s, self._reader.look_at(now) - now)
             events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
-        self._listen(poll, session, now, self._due(session, now, most_s))
+        self._poll(poll, session, now, self._due(session, now, most_s))
 
-    def look_around(self, now: float) -> ClientSession | None:
+    def do_due_work(self, now: float) -> ClientSession | None:
         """Does all work of a turn except polling. Returns the session that it worked on."""
-        self._obey(now)
+        self._run_requests(now)
         session = self.session
         known = len(self._news)
         self.dialer.catch_up(session, self._clock)
         if len(self._news) > known:
-            self._keeper.crowd(now)
+            self._reader.crowd(now)
         if session is not None:
             session.tick(now)
             if self.duties:
@@ -338,8 +338,8 @@ class Service:
             if not session.in_doubt(now):
                 self._reporter.report(session)
             self._reporter.report_silence(session, now, self.dialer.trouble)
-        self.dialer.tend(session, now)
-        self._pass_on(session)
+        self.dialer.tick(session, now)
+        self._flush(session)
         return session
 
     def _do_duties(self, now: float) -> None:
@@ -352,28 +352,28 @@ class Service:
                 self.duties_at = min(self.duties_at, at)
         self.dialer.recalled.clear()
 
-    def _listen(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
+    def _poll(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
         """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
         nothing that the rest of a turn depends on.
         """
         link = self.dialer.current
-        answers = True
-        while answers:
+        only_replies = True
+        while only_replies:
             # Rounded up: waking too early would cost a second sleep.
             ready = poll.poll(None if due == NEVER else max(0, int((due - now) * 1000) + 1))
-            answers = len(ready) == 1 and self.threaded
+            only_replies = len(ready) == 1 and self.threaded
             for descriptor, events in ready:
                 if self._waker.woke(descriptor):
-                    answers = False
+                    only_replies = False
                     continue
-                answers = self.dialer.serve(session, events, self._clock) and answers
+                only_replies = self.dialer.serve(session, events, self._clock) and only_replies
                 if self._news and link is not None and session is not None and self.threaded:
-                    self._keeper.answered(link, session, now)
-                    answers = answers and link.role.ours
+                    self._reader.answered(link, session, now)
+                    only_replies = only_replies and link.role.ours
             self.wake_callers()
             now = self._clock()
-            answers = answers and now < due and not self._requests
-        self._pass_on(session)
+            only_replies = only_replies and now < due and not self._requests
+        self._flush(session)
 
     def _due(self, session: ClientSession | None, now: float, most_s: float) -> float:
         """When to stop polling."""
@@ -383,11 +383,11 @@ class Service:
         due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.duties_at)
         if session is not None:
             due = min(due, session.next_at(now))
-        if self.aside is not None:
-            due = min(due, now + self._settings.lease / ASIDE_PER_LEASE)
+        if self.inner_turn is not None:
+            due = min(due, now + self._settings.lease / INNER_TURNS_PER_LEASE)
         return due
 
-    def _pass_on(self, session: ClientSession | None) -> None:
+    def _flush(self, session: ClientSession | None) -> None:
         """Writes the session's frames to the socket, and wakes the callers that have news."""
         self.dialer.flush(self._clock)
         self.wake_callers()
@@ -405,17 +405,17 @@ class Service:
             elif call.wake.locked():
                 call.wake.release()
 
-    def _obey(self, now: float) -> None:
-        asked = bool(self._requests)
+    def _run_requests(self, now: float) -> None:
+        had_requests = bool(self._requests)
         while self._requests:
-            self._obeying = True
+            self._in_request = True
             action, argument = self._requests.popleft()
             action(argument)
-        self._obeying = False
+        self._in_request = False
         session = self.session
         # Detach only along with other messages or a keepalive, not in every turn: a newly forked child needs time to
         # attach the objects that its parent drops.
-        if self._unused and (asked or session is None or now >= session.next_at(now)):
+        if self._unused and (had_requests or session is None or now >= session.next_at(now)):
             for target in self._unused.take():
                 if session is not None and not session.over:
                     session.detach(target)
@@ -472,10 +472,10 @@ class Service:
         calls = session.unconfirmed
         if not calls or not self.threaded or self.is_served_here():
             return
-        self._ask(self._keeper.crowd, self._clock())  # makes the service thread read now
+        self._request(self._reader.crowd, self._clock())  # makes the service thread read now
         until = self._clock() + self._settings.lease
         while not all(call.settled for call in calls) and self._clock() < until:
-            self._nap(CONFIRM_S)
+            self._sleep(CONFIRM_S)
 
     def stop(self) -> None:
         """Closes the session and stops the thread. Waits for the thread, but not for the group."""
@@ -483,11 +483,11 @@ class Service:
             return
         self.closing = True
         if not self.threaded:
-            self._ask(self._close, None)
+            self._request(self._close, None)
             self.turn(0.0)
             self.dialer.close()
         elif not self._claim.acquire(blocking=False):  # else no thread runs, and none will now
-            self._ask(self._close, None)
+            self._request(self._close, None)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()
 
@@ -496,17 +496,17 @@ class Service:
         session = self.session
         if self.closing or session is None or not session.ready:
             return
-        said = _thread.allocate_lock()
-        said.acquire()
-        self._ask(self._say_goodbye, said)
+        sent = _thread.allocate_lock()
+        sent.acquire()
+        self._request(self._say_goodbye, sent)
         if not self.threaded:
             self.turn(0.0)
             return
-        said.acquire(True, most_s)
+        sent.acquire(True, most_s)
         until = self._clock() + most_s
         while (link := self.dialer.link) is not None and (link.outbox or link.unsent) and self._clock() < until:
             self.wake()
-            said.acquire(True, most_s / 100)
+            sent.acquire(True, most_s / 100)
 
     def after_fork(self, error: Exception) -> None:
         """In a forked child, which has no service thread: closes the parent's descriptors, and fails pending calls."""
@@ -524,11 +524,11 @@ class Service:
         if session is not None and not session.over:
             session.close()
 
-    def _say_goodbye(self, said: Any) -> None:
+    def _say_goodbye(self, sent: Any) -> None:
         session = self.session
         if session is not None and not session.over:
             session.close_at_end()
             link = self.dialer.link
             if link is not None:
                 link.flush_last()
-        said.release()
+        sent.release()

@@ -12,7 +12,7 @@ import _thread
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dthreading.connection.notifier import complain, logger
+from dthreading.connection.notifier import logger, report_exception
 from dthreading.connection.os_calls import NEVER
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -46,7 +46,7 @@ class ServiceErrors:
         self._clock = clock
         self._pause_s = PAUSE_S_MIN
         self._last_at = -NEVER
-        self._said: set[type[BaseException]] = set()
+        self._logged: set[type[BaseException]] = set()
         self._never = _thread.allocate_lock()
         """Always locked: waiting for it is a sleep that cannot have been patched."""
         self._never.acquire()
@@ -56,11 +56,11 @@ class ServiceErrors:
         now = self._clock()
         if now - self._last_at > SETTLED_S:
             self._pause_s = PAUSE_S_MIN
-            self._said.clear()
+            self._logged.clear()
         self._last_at = now
-        if type(error) not in self._said:
-            self._said.add(type(error))
-            self._say(error)
+        if type(error) not in self._logged:
+            self._logged.add(type(error))
+            self._log(error)
         why = str(error) if isinstance(error, DThreadingError) else f"{type(error).__name__} in the client: {error}"
         with contextlib.suppress(BaseException):
             self._dialer.drop(session, now, why)
@@ -70,11 +70,11 @@ class ServiceErrors:
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 
     @staticmethod
-    def _say(error: BaseException) -> None:
+    def _log(error: BaseException) -> None:
         try:
             if isinstance(error, DThreadingError):
                 logger.warning("%s", error)
             else:
                 logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
         except BaseException:  # noqa: BLE001 - raised by the user's log record factory
-            complain()
+            report_exception()

@@ -52,11 +52,11 @@ class Reporter:
         self._session: ClientSession | None = None
         self._known = State.NEW
         self._silent_since: float | None = None
-        self._silence_told = False
+        self._silence_logged = False
         self._over_at = NEVER
         """Since when there is no session."""
-        self._tell_danger: Callable[..., None] = logger.warning
-        self._untold: deque[Lost] = deque()
+        self._log_jeopardy: Callable[..., None] = logger.warning
+        self._unreported: deque[Lost] = deque()
         """Losses not yet passed to `on_lost`, because no thread could be started."""
         self.again_at = NEVER
         """When `report_silence` tries that again."""
@@ -66,7 +66,7 @@ class Reporter:
         try:
             self._report(session)
         except BaseException:  # noqa: BLE001 - or the call that triggered this report would be lost
-            notifier.complain()
+            notifier.report_exception()
 
     def _report(self, session: ClientSession) -> None:
         state, known = session.state, self._known if session is self._session else State.NEW
@@ -74,13 +74,13 @@ class Reporter:
             return
         self._session, self._known = session, state
         if state is State.JEOPARDY:
-            self._tell_danger = logger.warning if self._is_at_stake(session) else logger.info
-            self._tell_danger(
+            self._log_jeopardy = logger.warning if self._is_at_stake(session) else logger.info
+            self._log_jeopardy(
                 "session %d is in jeopardy: no replica has acknowledged a keepalive for half a lease (%g s)%s",
                 session.id, self._settings.lease, self._in_use(session),
             )  # fmt: skip
         elif state is State.CONNECTED and known is State.JEOPARDY:
-            self._tell_danger("session %d is safe again", session.id)
+            self._log_jeopardy("session %d is safe again", session.id)
         elif state is State.LOST and not self._is_at_stake(session):
             logger.info("session %d is over, and held nothing: %s", session.id, session.why_over)
         elif state is State.LOST:
@@ -90,7 +90,7 @@ class Reporter:
                     session.id, session.why_over, self._in_use(session),
                 )  # fmt: skip
             finally:
-                self._tell_lost(Lost(session.id, session.why_over))
+                self._call_on_lost(Lost(session.id, session.why_over))
 
     def refused(self, call: PendingCall) -> None:
         """Reports the error of an unwaited call. If it was answered early, its caller had lost the hold without
@@ -101,7 +101,7 @@ class Reporter:
             logger.error("%s, and nobody waits for it: %s", what, call.error)
         finally:
             if call.is_copy and call.session is not None:
-                self._tell_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
+                self._call_on_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _is_at_stake(self, session: ClientSession) -> bool:
         """Whether the session's end loses anything, or the user has set `on_lost`. Private objects end with the
@@ -117,21 +117,21 @@ class Reporter:
     def report_silence(self, session: ClientSession, now: float, trouble: Exception | None) -> None:
         """Warns once per outage that no replica answers, so that a program does not hang without explanation."""
         if now >= self.again_at:
-            self._call_untold(now + AGAIN_S)
+            self._start_callbacks(now + AGAIN_S)
         if session.over:
             self._over_at = min(self._over_at, now)
             return
         over_at, self._over_at = self._over_at, NEVER
         if session.ready:
-            if self._silence_told:
+            if self._silence_logged:
                 logger.info("a replica answers again")
-            self._silent_since, self._silence_told = None, False
+            self._silent_since, self._silence_logged = None, False
         elif self._silent_since is None or now - over_at > PAUSE_S:
-            self._silent_since, self._silence_told = now, False
-        elif not self._silence_told and self._is_long(now - self._silent_since, trouble):
+            self._silent_since, self._silence_logged = now, False
+        elif not self._silence_logged and self._is_long(now - self._silent_since, trouble):
             if session.id and not session.pending:
                 return  # nobody waits yet
-            self._silence_told = True
+            self._silence_logged = True
             logger.warning(
                 "no replica has answered for %.0f s, and whatever may wait goes on waiting%s",
                 now - self._silent_since, f": {trouble}" if trouble is not None else "",
@@ -147,7 +147,7 @@ class Reporter:
         more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
         return f"; in use: {', '.join(names[:NAMES_MAX])}{more}" if names else ""
 
-    def _tell_lost(self, lost: Lost) -> None:
+    def _call_on_lost(self, lost: Lost) -> None:
         match self._settings.on_lost:
             case None:
                 pass
@@ -166,17 +166,19 @@ class Reporter:
                 os._exit(EXIT_LOST)
             case call:
                 assert callable(call)
-                self._untold.append(lost)
-                self._call_untold(0.0)
+                self._unreported.append(lost)
+                self._start_callbacks(0.0)
 
-    def _call_untold(self, again_at: float) -> None:
+    def _start_callbacks(self, again_at: float) -> None:
         """Calls `on_lost` in a thread of its own: it may use locks, which need the service thread."""
         call: Any = self._settings.on_lost
         self.again_at = again_at
-        while self._untold:
+        while self._unreported:
             try:
-                threading.Thread(target=call, args=(self._untold[0],), name="dthreading-on-lost", daemon=True).start()
+                threading.Thread(
+                    target=call, args=(self._unreported[0],), name="dthreading-on-lost", daemon=True
+                ).start()
             except RuntimeError:  # too many threads
                 return
-            self._untold.popleft()
+            self._unreported.popleft()
         self.again_at = NEVER

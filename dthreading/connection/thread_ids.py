@@ -26,8 +26,21 @@ if TYPE_CHECKING:
     from types import FrameType
 
 __all__ = [
-    "Ticket", "coroutines_of", "frames_in", "frames_of", "is_entering", "is_errand", "new_token", "places", "rename",
-    "renumber", "stands", "task_of", "thread_token", "token_of", "token_of_anybody",
+    "Ticket",
+    "coroutines_of",
+    "frames_in",
+    "frames_of",
+    "is_entering",
+    "is_errand",
+    "locate",
+    "new_token",
+    "places",
+    "rename",
+    "renumber",
+    "task_of",
+    "thread_token",
+    "token_of",
+    "token_of_anybody",
 ]  # fmt: skip
 
 PLACES_MAX: Final = 8
@@ -64,12 +77,12 @@ class Ticket:
 
 class _Local(threading.local):
     def __init__(self) -> None:
-        self.token = _promised.pop(_thread.get_ident(), 0) or next(_tokens)
+        self.token = _reserved.pop(_thread.get_ident(), 0) or next(_tokens)
         self.alive = _alive[self.token] = _Alive()
 
 
 _tokens: Final = itertools.count(1)
-_promised: Final[dict[int, int]] = {}
+_reserved: Final[dict[int, int]] = {}
 """Tokens reserved for threads that have not asked for theirs yet, by ident."""
 _alive: Final[weakref.WeakValueDictionary[int, _Alive]] = weakref.WeakValueDictionary()
 _tickets: Final[weakref.WeakValueDictionary[int, Ticket]] = weakref.WeakValueDictionary()
@@ -88,12 +101,12 @@ def new_token() -> int:
 
 def token_of(ident: int) -> int:
     """The token of another live thread."""
-    promised = 0
+    reserved = 0
     while True:
         known = [token for token, one in list(_alive.items()) if one.ident == ident]
-        if known or promised:
-            return max(known, default=promised)
-        promised = _promised.setdefault(ident, next(_tokens))  # then check again: it may just have taken its own
+        if known or reserved:
+            return max(known, default=reserved)
+        reserved = _reserved.setdefault(ident, next(_tokens))  # then check again: it may just have taken its own
 
 
 def token_of_anybody() -> int:
@@ -114,12 +127,12 @@ def renumber() -> int:
     """Gives a forked child's first thread a new token. Returns the one that it had in the parent."""
     global _local  # noqa: PLW0603 - the child's thread needs new local data
     former = _local.token
-    _promised.clear()
+    _reserved.clear()
     _local = _Local()
     return former
 
 
-def stands(asked: Where) -> Stands:
+def locate(asked: Where) -> Stands:
     """Answers where those threads are: files and lines only, none of the program's data."""
     frames = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
     return Stands(asked.number, tuple([places(frames_of(token, frames)) for token in asked.threads]))

@@ -45,4 +45,4 @@ def _warn_of_lost_items() -> None:
         )  # fmt: skip
 
 
-runtime.last_words.append(_warn_of_lost_items)
+runtime.exit_hooks.append(_warn_of_lost_items)

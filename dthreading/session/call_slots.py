@@ -103,7 +103,7 @@ class CallSlots:
         """A snapshot of all call slots."""
         return list(self._all.values())
 
-    def left(self) -> list[CallSlot]:
+    def in_resend_order(self) -> list[CallSlot]:
         """The call slots whose caller is not blocked, and may since have made a later call on another one: undos first,
         then the others in the order of `PendingCall.turn`.
         """

@@ -216,7 +216,7 @@ class PendingCall:
     def __str__(self) -> str:
         return f"{self.operation} of {self.target}"
 
-    def heard(self, status: int, value: Any, now: float) -> None:
+    def record(self, status: int, value: Any, now: float) -> None:
         """Records the status and value of a reply."""
         if status != _ERROR:
             self.target.known = True

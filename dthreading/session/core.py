@@ -24,12 +24,22 @@ from collections import deque
 from typing import Final
 
 from dthreading.errors import from_wire
-from dthreading.session import message_checks
 from dthreading.session.call_slots import CallSlots
 from dthreading.session.calls import CallSlot, PendingCall, Target, turns
 from dthreading.session.endings import TAKES
 from dthreading.session.lease import Lease, State
-from dthreading.session.message_checks import CALL_TAG, arrival, attach, check_opened, check_reply, is_sound, word
+from dthreading.session.message_checks import (
+    CALL_TAG,
+    acknowledge_frame,
+    attach_frame,
+    check_opened,
+    check_reply,
+    checked_frame,
+    is_forbidden,
+    is_valid,
+    refused_handle,
+    resend_frames,
+)
 from dthreading.session.session_start import Opening
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
@@ -84,7 +94,7 @@ class ClientSession:
         )
         self._lease = Lease(ttl_ms / 1000, 0.0)
         self._doubt_s = doubt_s
-        self._doubted: deque[wire.Reply] = deque()
+        self._held_replies: deque[wire.Reply] = deque()
         """Replies that came while the lease was in doubt. They are processed once it is renewed."""
         # Invariant: _ready is _outbox once the group has accepted the session on this connection, else None.
         self._outbox: deque[bytes] | None = None
@@ -92,10 +102,10 @@ class ClientSession:
         self.is_flowing = False
         """It is ready, and all held and resent calls are in the outbox: a new call overtakes none."""
         self._waiting: deque[PendingCall] = deque()
-        self._dated: deque[PendingCall] = deque()
+        self._with_due_time: deque[PendingCall] = deque()
         """Calls with a `due` time that were submitted while they could not be sent."""
         self._handle_numbers = itertools.count(1)
-        self._unproved: dict[Target, int] = {}
+        self._attaching: dict[Target, int] = {}
         """Attachments that no answer has confirmed yet, in the order of their handles."""
         self._one_way: deque[tuple[int, bytes]] = deque()
         """Frames that get no reply, each with the number of the last keepalive before it: see `_send_one_way`."""
@@ -121,7 +131,7 @@ class ClientSession:
         number = call_slot.number + 1
         try:
             fields = (CALL_TAG, self.id, call_slot.index, number, handle, call.operation, arguments, call.tell or early)
-            call.frame = word(fields, sure=True)
+            call.frame = checked_frame(fields, shallow=True)
         except BaseException:  # KeyboardInterrupt too: the call slot is not published yet
             self._call_slots.free.append(call_slot)
             raise
@@ -147,29 +157,29 @@ class ClientSession:
         of an unwaited one. False: the reply has to go to `step`.
         """
         call_slot = self._call_slots.get(reply.call_slot)
-        meant = None if call_slot is None else call_slot.pending
-        if meant is None or meant.number != reply.number:
+        addressee = None if call_slot is None else call_slot.pending
+        if addressee is None or addressee.number != reply.number:
             return False
-        if meant is not call and not (meant.unwaited and reply.status == _OK):
+        if addressee is not call and not (addressee.unwaited and reply.status == _OK):
             return False
-        if self._unproved and not self._unproved.keys().isdisjoint((meant.target, *meant.others)):
+        if self._attaching and not self._attaching.keys().isdisjoint((addressee.target, *addressee.others)):
             return False
-        if not self.runs(now) or not is_sound(reply):
+        if not self.runs(now) or not is_valid(reply):
             return False
-        self._hear(meant, reply, now)
-        if meant is not call:
-            self._settle(meant)
+        self._record_reply(addressee, reply, now)
+        if addressee is not call:
+            self._settle(addressee)
         return True
 
-    def _hear(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
+    def _record_reply(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
         _, _, status, value = reply
         if status != _PARKED or value is None or not call.policy.early or call.unwaited or self.is_leaving:
-            call.heard(status, value, now)
+            call.record(status, value, now)
             return
         copy = call.copy()
         if not call.settled and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
             self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one statement, for Ctrl-C
-            call.heard(_OK, value[0], now)
+            call.record(_OK, value[0], now)
 
     def finish(self, call: PendingCall) -> None:
         """Frees the call slot once the caller has read the answer. That is the last step here."""
@@ -188,7 +198,7 @@ class ClientSession:
     def received(self, call: PendingCall) -> bool:
         """Acknowledges the item that the caller is about to return. Returns whether more answers are expected."""
         if (ready := self._ready) is not None and call.call_slot is not None:
-            ready.append(arrival(self.id, call.call_slot.index, call.number))
+            ready.append(acknowledge_frame(self.id, call.call_slot.index, call.number))
         return self._has_resent or self._lease.unanswered or self._call_slots.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:
@@ -220,7 +230,7 @@ class ClientSession:
         if call.abandoned or call.settled:
             return
         if call.due and self._ready is None:
-            self._dated.append(call)
+            self._with_due_time.append(call)
         if self.over or (call.within and call.within != self.id):
             self._settle(call, lost=True)
         elif not self.id:
@@ -245,7 +255,7 @@ class ClientSession:
         call.withdrawn = True
         call_slot = call.call_slot
         if call_slot is not None and call.sent:
-            self._say(wire.Withdraw(self.id, call_slot.index, call.number, False))
+            self._send(wire.Withdraw(self.id, call_slot.index, call.number, False))
             return
         self.abandon(call)
         call.status, call.value = (wire.Status.ERROR, (code, "", ())) if code else (wire.Status.OK, False)
@@ -292,25 +302,25 @@ class ClientSession:
         """Releases the handle of a target whose last proxy is gone."""
         handle = self.handles.pop(target, None)
         if handle is not None:
-            if target in self._unproved and not any(target in (call.target, *call.others) for call in self.pending):
-                del self._unproved[target]  # else a resent call still needs the attachment
+            if target in self._attaching and not any(target in (call.target, *call.others) for call in self.pending):
+                del self._attaching[target]  # else a resent call still needs the attachment
             self._send_one_way(wire.Detach(self.id, handle))
 
     def _attach(self, target: Target) -> None:
         if target in self.handles:
             return
         handle = next(self._handle_numbers)
-        said = attach(self.id, handle, target)  # even without a connection, to check that it can be encoded
+        data = attach_frame(self.id, handle, target)  # even without a connection, to check that it can be encoded
         if self._ready is not None:
-            self._ready.append(said)
-        self._unproved[target] = handle
+            self._ready.append(data)
+        self._attaching[target] = handle
         self.handles[target] = handle  # last: other threads' calls must follow the attachment
 
     def _undo(self, call_slot: CallSlot, call: PendingCall) -> None:
         call_slot.unacknowledged = 0
         call_slot.undo = call
         call_slot.call = None
-        self._say(wire.Withdraw(self.id, call_slot.index, call.number, True))
+        self._send(wire.Withdraw(self.id, call_slot.index, call.number, True))
 
     def _settle(self, call: PendingCall, *, lost: bool = False) -> None:
         call.lost = lost
@@ -342,12 +352,12 @@ class ClientSession:
 
     def close(self) -> None:
         """Ends the session, and tells the group if it is connected. Pending calls are lost."""
-        self._leave(State.CLOSED, "this client closed it")
+        self._close_as(State.CLOSED, "this client closed it")
 
     def close_at_end(self) -> None:
         """Asks the group to end the session when the connection ends, because the process is exiting."""
         self._acknowledge()  # or the last item that each thread has taken would go back to its queue
-        self._say(wire.CloseAtEnd(self.id))
+        self._send(wire.CloseAtEnd(self.id))
 
     def step(self, message: wire.Message, now: float) -> None:
         """Handles a message from a replica. Late and repeated ones are ignored, as are those for other sessions.
@@ -357,44 +367,44 @@ class ClientSession:
 
         """
         if type(message) is wire.Reply and self.runs(now):
-            self._replied(message, now)  # no `tick`: it would change nothing for a reply
+            self._on_reply(message, now)  # no `tick`: it would change nothing for a reply
             return
         self.tick(now)
         if self.over:
             return
         match message:
             case wire.Reply() if self.id:
-                self._doubted.append(message)
+                self._held_replies.append(message)
             case wire.Alive(session=session, beat=beat) if session == self.id:
                 if self._lease.acknowledged(beat, now):
                     self.state = State.CONNECTED
                     while self._one_way and self._one_way[0][0] < beat:
                         self._one_way.popleft()
-                    while self._doubted and self.runs(now):
-                        self._replied(self._doubted.popleft(), now)
+                    while self._held_replies and self.runs(now):
+                        self._on_reply(self._held_replies.popleft(), now)
             case wire.Opened(nonce=nonce, session=session) if nonce == self.opening.nonce and not self.id:
                 check_opened(message)
                 self._lease = Lease(message.ttl_ms / 1000, self.opening.since, self._doubt_s if is_marked(nonce) else 0)
                 self.id = self.opening.session = session
                 self.state = State.CONNECTED
-                self._take_up(now)
+                self._on_accepted(now)
             case wire.Resumed() | wire.Ended() if not self.id and self._outbox is not None:
-                self._outbox.extend([frame(encode(answer)) for answer in self.opening.heard(message, now)])
+                self._outbox.extend([frame(encode(answer)) for answer in self.opening.step(message, now)])
             case wire.Resumed(session=session) if session == self.id and self._ready is None:
-                self._take_up(now)
+                self._on_accepted(now)
             case wire.Ended(session=session) if session == self.id:
                 self._end(State.LOST, "the group has ended it")
 
     def tick(self, now: float) -> None:
         """Expires due calls, checks the lease, and sends a keepalive if one is due. Idempotent."""
-        while self._dated and self._dated[0].due <= now:
-            if not (call := self._dated.popleft()).sent:
+        while self._with_due_time and self._with_due_time[0].due <= now:
+            if not (call := self._with_due_time.popleft()).sent:
                 self.withdraw(call)
         if self.over or not self.id:
             return
-        self._lease.look(now)
+        self._lease.observe(now)
         if not (self._lease.in_doubt(now) or self._lease.valid(now)):
-            self._leave(State.LOST, "no keepalive was acknowledged for a whole lease")
+            self._close_as(State.LOST, "no keepalive was acknowledged for a whole lease")
         elif self._lease.in_jeopardy(now):
             self.state = State.JEOPARDY
         if self._ready is not None and now >= self._lease.keepalive_at:
@@ -403,7 +413,7 @@ class ClientSession:
     def next_at(self, now: float) -> float:
         """When `tick` is due."""
         at = float("inf") if self.over or not self.id else self._lease.next_at(now, sending=self._ready is not None)
-        return min(at, self._dated[0].due) if self._dated else at
+        return min(at, self._with_due_time[0].due) if self._with_due_time else at
 
     @property
     def ready(self) -> bool:
@@ -419,32 +429,32 @@ class ClientSession:
         ]
         return sorted(calls, key=lambda call: call.turn)
 
-    def _take_up(self, now: float) -> None:
+    def _on_accepted(self, now: float) -> None:
         """The group has accepted the session on this connection: resends all that may have been lost with the last."""
         if (outbox := self._outbox) is None:
             return
         self._has_resent = self._call_slots.is_waiting()
-        for target, handle in self._unproved.items():
-            outbox.append(attach(self.id, handle, target))
+        for target, handle in self._attaching.items():
+            outbox.append(attach_frame(self.id, handle, target))
         # These go out before `_ready` is set: their callers are running, and may make calls that depend on them.
-        left = dict.fromkeys(self._call_slots.left())
-        for call_slot in left:
-            outbox.extend(message_checks.again(self.id, call_slot))
+        ordered = dict.fromkeys(self._call_slots.in_resend_order())
+        for call_slot in ordered:
+            outbox.extend(resend_frames(self.id, call_slot))
         # Set before the call slots are read: a call that is published later is sent by its own thread.
         self._ready = outbox
         for call_slot in self._call_slots.all():
-            if call_slot not in left:
-                outbox.extend(message_checks.again(self.id, call_slot))
+            if call_slot not in ordered:
+                outbox.extend(resend_frames(self.id, call_slot))
         self._one_way = deque((self._lease.beat, data) for _, data in self._one_way)
         outbox.extend([data for _, data in self._one_way])
         self._keepalive(now)
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             self.submit(call)
-        self._dated.clear()
+        self._with_due_time.clear()
         self.is_flowing = True
 
-    def _replied(self, reply: wire.Reply, now: float) -> None:
+    def _on_reply(self, reply: wire.Reply, now: float) -> None:
         call_slot = self._call_slots.get(reply.call_slot)
         if call_slot is None:
             return
@@ -458,16 +468,16 @@ class ClientSession:
             return
         if reply.status != _OK:
             check_reply(reply)
-        if self._unproved and not message_checks.is_forbidden(reply):
+        if self._attaching and not is_forbidden(reply):
             for target in (call.target, *call.others):
-                self._unproved.pop(target, None)
-            if self.handles.get(call.target) == message_checks.unattached(reply):
+                self._attaching.pop(target, None)
+            if self.handles.get(call.target) == refused_handle(reply):
                 del self.handles[call.target]  # the next call attaches it again, when there may be room
-        heard_before = call.parked_at is not None
-        self._hear(call, reply, now)
+        was_parked = call.parked_at is not None
+        self._record_reply(call, reply, now)
         if call.settled:
             self._settle(call)
-        elif call.tell and not heard_before:
+        elif call.tell and not was_parked:
             self.news.append(call)
 
     def _acknowledge(self) -> None:
@@ -476,11 +486,11 @@ class ClientSession:
 
     def _keepalive(self, now: float) -> None:
         self._acknowledge()
-        self._say(wire.Keepalive(self.id, self._lease.next_beat(now)))
+        self._send(wire.Keepalive(self.id, self._lease.next_beat(now)))
 
-    def _leave(self, state: State, why: str) -> None:
+    def _close_as(self, state: State, why: str) -> None:
         if self._ready is not None:
-            self._ready.extend([frame(encode(word)) for word in self.opening.end()])
+            self._ready.extend([frame(encode(message)) for message in self.opening.end()])
         self._end(state, why)
 
     def _end(self, state: State, why: str) -> None:
@@ -493,7 +503,7 @@ class ClientSession:
             self._settle(call, lost=True)
         self._waiting.clear()
 
-    def _say(self, message: wire.ToReplica) -> None:
+    def _send(self, message: wire.ToReplica) -> None:
         if self._ready is not None:
             self._ready.append(frame(encode(message)))
 
@@ -505,4 +515,4 @@ class ClientSession:
         reused, and is delivered again if this client dies before that.
         """
         self._one_way.append((self._lease.beat, frame(encode(message))))
-        self._say(message)
+        self._send(message)

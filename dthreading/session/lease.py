@@ -54,7 +54,7 @@ class Lease:
     """
 
     __slots__ = (
-        "_beats", "_deadline", "_doubt_s", "_doubt_until", "_expired", "_jeopardy_at", "_looked", "beat",
+        "_beats", "_deadline", "_doubt_s", "_doubt_until", "_expired", "_jeopardy_at", "_observed_at", "beat",
         "keepalive_at", "ttl_s",
     )  # fmt: skip
 
@@ -67,10 +67,10 @@ class Lease:
         self._expired = False
         """Invariant: never reset. Set by any thread that finds the deadline passed."""
         self._doubt_s = doubt_s
-        self._looked = self._doubt_until = since
-        self._heard(since)
+        self._observed_at = self._doubt_until = since
+        self._renew(since)
 
-    def _heard(self, sent: float) -> None:
+    def _renew(self, sent: float) -> None:
         self._deadline = sent + self.ttl_s * (1 - CLOCK_RATE_MARGIN) - LEASE_MARGIN_S
         self._jeopardy_at = sent + self.ttl_s * JEOPARDY_PART
 
@@ -89,16 +89,16 @@ class Lease:
 
     def in_doubt(self, now: float) -> bool:
         """Whether the deadline has passed but the group may still renew it. A call of `valid` expires it for good."""
-        return now >= self._deadline and not self._expired and (self._stood_still(now) or now < self._doubt_until)
+        return now >= self._deadline and not self._expired and (self._was_suspended(now) or now < self._doubt_until)
 
-    def look(self, now: float) -> None:
+    def observe(self, now: float) -> None:
         """Notes that the serving thread is running, to detect when the process was suspended."""
-        if self._stood_still(now):
+        if self._was_suspended(now):
             self._doubt_until = now + self._doubt_s
-        self._looked = now
+        self._observed_at = now
 
-    def _stood_still(self, now: float) -> bool:
-        is_late = self._looked < self._jeopardy_at and now >= self._deadline - self.ttl_s * LAST_PART
+    def _was_suspended(self, now: float) -> bool:
+        is_late = self._observed_at < self._jeopardy_at and now >= self._deadline - self.ttl_s * LAST_PART
         return is_late and self._doubt_s > 0
 
     def in_jeopardy(self, now: float) -> bool:
@@ -123,7 +123,7 @@ class Lease:
         if sent is None or not (self.in_doubt(now) or self.valid(now)):
             return False
         self._beats = {other: when for other, when in self._beats.items() if other > beat}
-        self._heard(sent)
+        self._renew(sent)
         return True
 
     def next_at(self, now: float, *, sending: bool) -> float:

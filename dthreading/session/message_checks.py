@@ -18,8 +18,16 @@ from dthreading.wire.framing import frame
 from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX
 
 __all__ = [
-    "CALL_TAG", "again", "arrival", "attach", "check_opened", "check_reply", "is_forbidden", "is_sound", "unattached",
-    "word",
+    "CALL_TAG",
+    "acknowledge_frame",
+    "attach_frame",
+    "check_opened",
+    "check_reply",
+    "checked_frame",
+    "is_forbidden",
+    "is_valid",
+    "refused_handle",
+    "resend_frames",
 ]  # fmt: skip
 
 CALL_TAG: Final = 15
@@ -36,7 +44,7 @@ _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
 
 
-def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
+def checked_frame(fields: tuple[Any, ...], *, shallow: bool) -> bytes:
     """Frames a message that contains a caller's values, tag first. `shallow`: they are known not to nest too deeply.
 
     Raises:
@@ -48,7 +56,7 @@ def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
     size = len(body)
     if size > COMMAND_BYTES_MAX:
         raise LimitExceeded(f"a call of {size} bytes; COMMAND_BYTES_MAX = {COMMAND_BYTES_MAX} is the most")
-    if not sure or size > ELEMENTS_MAX:
+    if not shallow or size > ELEMENTS_MAX:
         # Decode it as a replica would. A shorter message cannot have too many elements.
         try:
             decode_undisturbed(body)
@@ -57,32 +65,32 @@ def word(fields: tuple[Any, ...], *, sure: bool) -> bytes:
     return frame(body)
 
 
-def attach(session: int, handle: int, target: Target) -> bytes:
+def attach_frame(session: int, handle: int, target: Target) -> bytes:
     """An `Attach` that binds `handle` to `target`."""
-    return word((_ATTACH_TAG, session, handle, *target.described()), sure=False)
+    return checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
 
 
-def arrival(session: int, call_slot: int, number: int) -> bytes:
+def acknowledge_frame(session: int, call_slot: int, number: int) -> bytes:
     """An `Acknowledge` of the answer to one call."""
     return frame(pack_call((_ACKNOWLEDGE_TAG, session, ((call_slot, number),))))
 
 
-def again(session: int, call_slot: CallSlot) -> list[bytes]:
+def resend_frames(session: int, call_slot: CallSlot) -> list[bytes]:
     """The frames to resend for this call slot on a new connection."""
-    said: list[bytes] = []
+    frames: list[bytes] = []
     if call_slot.undo is not None:
-        said.append(_withdraw(session, call_slot.index, call_slot.undo, undo=True))
+        frames.append(_withdraw_frame(session, call_slot.index, call_slot.undo, undo=True))
     call = call_slot.pending
     if call is not None:
         call.sent = True
-        said.append(call.frame)
+        frames.append(call.frame)
         if call.withdrawn:
             # After the call, never instead of it: a Condition.wait that never arrived has not released the lock.
-            said.append(_withdraw(session, call_slot.index, call, undo=False))
-    return said
+            frames.append(_withdraw_frame(session, call_slot.index, call, undo=False))
+    return frames
 
 
-def _withdraw(session: int, call_slot: int, call: PendingCall, *, undo: bool) -> bytes:
+def _withdraw_frame(session: int, call_slot: int, call: PendingCall, *, undo: bool) -> bytes:
     return frame(encode(wire.Withdraw(session, call_slot, call.number, undo)))
 
 
@@ -94,7 +102,7 @@ def check_opened(opened: wire.Opened) -> None:
 
 def check_reply(reply: wire.Reply) -> None:
     """Raises ProtocolError for an invalid reply."""
-    if not is_sound(reply):
+    if not is_valid(reply):
         raise ProtocolError("it has sent a reply that means nothing")
 
 
@@ -103,7 +111,7 @@ def is_forbidden(reply: wire.Reply) -> bool:
     return reply.status == wire.Status.ERROR and reply.value[0] == "not_allowed"
 
 
-def unattached(reply: wire.Reply) -> int:
+def refused_handle(reply: wire.Reply) -> int:
     """The handle that was refused because the group has too many objects; 0 for any other reply."""
     if reply.status != wire.Status.ERROR or reply.value[0] != "limit":
         return 0
@@ -111,7 +119,7 @@ def unattached(reply: wire.Reply) -> int:
     return details[0] if len(details) == 1 and type(details[0]) is int else 0
 
 
-def is_sound(reply: wire.Reply) -> bool:
+def is_valid(reply: wire.Reply) -> bool:
     """Whether its status is known, and its value fits the status."""
     status = reply.status
     if status == _OK:

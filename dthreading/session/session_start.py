@@ -58,7 +58,7 @@ class Opening:
         self._fresh = fresh
         return self._open(now) if self._former is None else wire.Resume(self._former.session, self._former.nonce)
 
-    def heard(self, message: wire.Resumed | wire.Ended, now: float) -> tuple[wire.ToReplica, ...]:
+    def step(self, message: wire.Resumed | wire.Ended, now: float) -> tuple[wire.ToReplica, ...]:
         """Handles the group's answer about the previous session, and returns the messages to send next."""
         if self._former is None or message.session != self._former.session:
             return ()

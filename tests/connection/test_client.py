@@ -672,17 +672,17 @@ def test_the_service_thread_itself_may_call(fake: Fake, client: Client, monkeypa
     client.call(jobs, "echo", (), READ)
     outcomes: queue.SimpleQueue[Any] = queue.SimpleQueue()
     here = client._service
-    real = here._pass_on
+    real = here._flush
 
     def pass_on(session: Any) -> None:
-        monkeypatch.setattr(here, "_pass_on", real)
+        monkeypatch.setattr(here, "_flush", real)
         assert threading.current_thread().name == "dthreading-client"
         assert client.call(jobs, "put", ("silent",), PUT_SIMPLE).value is None
         outcomes.put(client.call(jobs, "acquire", (True, 1), ACQUIRE))
         outcomes.put(client.call(jobs, "acquire", (True, 1), ACQUIRE, 0.01).value)
         real(session)
 
-    monkeypatch.setattr(here, "_pass_on", pass_on)
+    monkeypatch.setattr(here, "_flush", pass_on)
     here.wake()
     answer = outcomes.get(timeout=20)
     assert answer.value == 1
@@ -703,14 +703,14 @@ def test_what_a_finalizer_holds_is_kept_alive(
     client.call(lock, "echo", (), READ)
     held: list[Answer] = []
     here = client._service
-    real = here._pass_on
+    real = here._flush
 
     def pass_on(session: Any) -> None:
-        monkeypatch.setattr(here, "_pass_on", real)
+        monkeypatch.setattr(here, "_flush", real)
         held.append(client.call(lock, "acquire", (True, 1), ACQUIRE))
         real(session)
 
-    monkeypatch.setattr(here, "_pass_on", pass_on)
+    monkeypatch.setattr(here, "_flush", pass_on)
     here.wake()
     until(lambda: held)
     beats = lambda: [one.beat for one in said(fake, Keepalive) if one.session == held[0].session]  # noqa: E731

@@ -338,7 +338,7 @@ def test_who_keeps_the_directory_is_told_to_those_who_wait_in_vain(home: Path) -
         session.submit(PendingCall(Target("", "x", "Lock", (), Lifetime.NAMED), "locked", (), READ))
 
         def told() -> bool:
-            dialer.tend(session, time.monotonic())
+            dialer.tick(session, time.monotonic())
             return "in use by another process (pid 777)" in str(dialer.trouble)
 
         until(told)

@@ -17,14 +17,14 @@ def test_no_module_is_loaded_once_there_is_a_service_thread(run: Any) -> None:
 
 
 SAYS = """
-    from dthreading.connection.notifier import by_another, finish, logger
+    from dthreading.connection.notifier import in_background, finish, logger
     {loads}
     try:
         raise ValueError("by mistake")
     except ValueError:
         logger.warning("%d of %d", 1, 2, exc_info=True)
         logger.debug("nobody asks for this")
-        with by_another():
+        with in_background():
             logger.error("no %s", "group")
     finish()
     say("logging" in sys.modules)

@@ -127,17 +127,17 @@ def test_a_thread_that_waits_for_itself_is_told_so(group: Group, said: Any) -> N
 
 def test_a_thousand_locks_make_a_few_lines(group: Group, said: Any) -> None:
     client = group.client()
-    locks = [target(f"lock {number}") for number in range(3 * long_waits.TOLD_MAX)]
+    locks = [target(f"lock {number}") for number in range(3 * long_waits.LOGGED_MAX)]
     for lock in locks:
         client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiting = [Caller(client, lock, "acquire", (True, 2), ACQUIRE) for lock in locks]
-    until(lambda: len(said(logging.INFO)) == long_waits.TOLD_MAX)
+    until(lambda: len(said(logging.INFO)) == long_waits.LOGGED_MAX)
     until(lambda: all(call.is_long for call in client._service.session.pending))
     for lock in locks:
         client.call(lock, "release", (None,), RELEASE)
     for caller in waiting:
         caller.result()
-    assert len(said(logging.INFO)) == long_waits.TOLD_MAX
+    assert len(said(logging.INFO)) == long_waits.LOGGED_MAX
 
 
 def test_a_handler_that_waits_for_a_lock_does_not_wait_for_its_own_words(group: Group) -> None:

@@ -19,5 +19,5 @@ def test_members_are_known_by_any_name_of_this_machine(configured: str, advertis
     settings = Settings(servers=tuple(configured.format(port) for port in (1, 2, 3)), namespace="")
     welcome = Welcome("group", 1, "", tuple(advertised.format(port) for port in (1, 2, 3)))
     one_group = GroupCheck(settings, lambda: None)
-    assert not one_group.doubts(settings.servers[0], welcome, (), 0.0)
-    assert not one_group.asks
+    assert not one_group.start(settings.servers[0], welcome, (), 0.0)
+    assert not one_group.is_waiting

@@ -72,13 +72,13 @@ def test_a_call_slot_that_was_given_back_too_soon_is_not_lent_to_the_callers_nex
     session.finish(granted)
     later: list[Any] = []
     with monkeypatch.context() as held_up:
-        held_up.setattr(service, "_ask", lambda *asked: later.append(asked))
+        held_up.setattr(service, "_request", lambda *asked: later.append(asked))
         service.abandon(granted)
         following = PendingCall(lock, "echo", (), READ, wake=threading.Lock())
         assert session.begin(following)
         assert following.call_slot is not call_slot
     for asked in later:
-        service._ask(*asked)
+        service._request(*asked)
     until(lambda: following.settled and fake.state.things["orders"].holder is None)
     session.finish(following)
 
@@ -99,9 +99,9 @@ def test_a_session_that_comes_in_jeopardy_is_given_time_for_a_keepalive(monkeypa
         close=lambda **_: True,
     )
     dialer._dialing, dialer._give_up_at = link, 100.0
-    dialer._take_in(link, session, lambda: 99.9, receive=True)
+    dialer._receive(link, session, lambda: 99.9, receive=True)
     for now, used in ((100.5, link), (101.0, None)):
-        dialer.tend(session, now)
+        dialer.tick(session, now)
         assert dialer.link is used
 
 
@@ -128,10 +128,10 @@ def test_a_server_far_away_is_given_the_time_that_its_answer_takes(secret_file: 
         while dialer.link is None:
             now += 0.01
             assert now < 60
-            dialer.tend(session, now)
+            dialer.tick(session, now)
             session.ready = dialer._dialing is not None and now - tries[-1] >= 0.6
             if session.ready:
-                dialer._take_in(dialer._dialing, session, lambda: now, receive=True)
+                dialer._receive(dialer._dialing, session, lambda: now, receive=True)
         assert len(tries) <= most
         tries.clear()
         dialer.drop(session, now, "cut", failed=False)
@@ -143,14 +143,14 @@ def test_a_connection_whose_writer_comes_back_late_is_closed_then(monkeypatch: p
     monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
     session: Any = SimpleNamespace(over=False, state=SessionState.CONNECTED)
     free = [False]
-    grave: Any = SimpleNamespace(close=lambda at_once: free[0] or at_once)
+    stuck: Any = SimpleNamespace(close=lambda at_once: free[0] or at_once)
     dialer.link = SimpleNamespace(name="one", peer="one", broken=None, welcome=None, watched=False)  # type: ignore[assignment]
-    dialer._graves.append((100.0, grave))
-    dialer.tend(session, 50.0)
-    assert dialer._graves
+    dialer._unclosed.append((100.0, stuck))
+    dialer.tick(session, 50.0)
+    assert dialer._unclosed
     free[0] = True
-    dialer.tend(session, 51.0)
-    assert not dialer._graves
+    dialer.tick(session, 51.0)
+    assert not dialer._unclosed
 
 
 def test_a_call_that_is_withdrawn_before_there_is_a_session_is_settled() -> None:
@@ -229,7 +229,7 @@ def test_an_item_that_was_slept_over_is_asked_for_again(make_client: MakeClient)
     """The process was stopped when it had the answer, and its session ended: somebody else may have the item by now."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
-    call.heard(int(Status.OK), b"item", 1000.0)
+    call.record(int(Status.OK), b"item", 1000.0)
     call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
     assert not client._service.received(call)
     assert client._failure(call, None) is _AGAIN
@@ -276,10 +276,10 @@ def test_a_deadline_holds_for_all_sessions_that_its_call_is_asked_in() -> None:
     deadline = Deadline(10.0, 2.0, 1000.0)
     first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
     assert deadline.at(first) == 1012.0
-    first.heard(int(Status.PARKED), None, 1001.0)
+    first.record(int(Status.PARKED), None, 1001.0)
     assert deadline.at(first) == 1011.0
     assert deadline.at(again) == 1011.0, "also before it is heard there"
-    again.heard(int(Status.PARKED), None, 1009.0)
+    again.record(int(Status.PARKED), None, 1009.0)
     assert deadline.at(again) == 1011.0
 
 
@@ -287,7 +287,7 @@ def test_patience_is_had_once() -> None:
     """Half of it may be gone on the way there: the verdict has the other half, and a call heard late no time anew."""
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
-    call.heard(int(Status.PARKED), None, 1002.5)
+    call.record(int(Status.PARKED), None, 1002.5)
     assert deadline.at(call) == deadline.last == 1003.0
 
 

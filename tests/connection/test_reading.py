@@ -243,7 +243,7 @@ def test_the_service_thread_keeps_the_role_from_a_crowd(client: Client, monkeypa
     monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
     lock = target()
     role = leave_to_callers(client, lock)
-    client._service._keeper.crowd(client._clock())
+    client._service._reader.crowd(client._clock())
     client._service.wake()
     until(lambda: role.ours)
     turns = role.turns
@@ -531,10 +531,10 @@ def test_a_reader_that_never_comes_back_ends_its_connection(monkeypatch: pytest.
     """Whoever waits for its answers, too, would wait for ever; one that takes its turns is left alone."""
     monkeypatch.setattr(reader, "LINGER_S", 0.05)
     monkeypatch.setattr(reader, "STUCK_S", 1.0)
-    keeper, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
+    policy, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
     role = SimpleNamespace(ours=False, turns=1, take=lambda: False)
     link: Any = SimpleNamespace(role=role, broken=None)
     for looks in range(40):
         role.turns += looks < 20
-        assert not keeper.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
+        assert not policy.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
         assert (link.broken is not None) == (looks >= 39)

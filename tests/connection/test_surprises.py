@@ -77,9 +77,9 @@ def test_an_error_that_nobody_foresaw_is_logged_once_and_ends_nothing(run: Any) 
     program = run(f"""{SETTINGS}
         call(target(), "echo", (), READ)
         service = runtime.client()._service
-        with mock.patch.object(service.dialer, "tend", side_effect=RuntimeError("a bug of ours")) as tend:
+        with mock.patch.object(service.dialer, "tick", side_effect=RuntimeError("a bug of ours")) as tick:
             service.wake()
-            while tend.call_count < 5:
+            while tick.call_count < 5:
                 time.sleep(0.01)
         call(target(), "echo", (), READ)
         say(*[line for line in lines if "lease" not in line and "has answered for" not in line])

@@ -7,7 +7,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio
-from dthreading.connection.thread_ids import stands
+from dthreading.connection.thread_ids import locate
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Where
 
@@ -72,7 +72,7 @@ async def test_an_operator_hears_where_a_holding_task_stands():
 
     holder = asyncio.create_task(hold())
     await inside
-    (places,) = stands(Where(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
+    (places,) = locate(Where(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
     assert places[0].endswith(f"test_read_write_lock.py:{holder.get_coro().cr_frame.f_lineno}")
     holder.cancel()
 

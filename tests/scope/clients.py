@@ -119,7 +119,7 @@ class ClientProcess(Process):
         session.connected(client.outbox, self._nonce, 0.0)
         session.step(wire.Opened(self._nonce, self.id, TTL_MS), 0.0)
         session._attach(target)
-        session._unproved.clear()
+        session._attaching.clear()
         client.outbox.clear()
         self._quiet(client)
         return client

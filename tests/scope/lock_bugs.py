@@ -63,8 +63,8 @@ BUGS: Final = (
     ),
     Bug(
         "a client does not send its calls again",
-        "dthreading/session ClientSession.take_up",
-        {"false": "left"},
+        "dthreading/session ClientSession.on_accepted",
+        {"false": "ordered"},
         LockScope(acquires=1, breaks=1),
     ),
     Bug(
@@ -75,8 +75,8 @@ BUGS: Final = (
     ),
     Bug(
         "an undo is not sent again",
-        "dthreading/session ClientSession.take_up",
-        {"replaces": "again call_slot: call_slot in left or outbox.extend(message_checks.again(self.id, call_slot))"},
+        "dthreading/session ClientSession.on_accepted",
+        {"replaces": "extend call_slot: call_slot in ordered or outbox.extend(resend_frames(self.id, call_slot))"},
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),
 )

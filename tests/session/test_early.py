@@ -58,7 +58,7 @@ def test_nothing_else_goes_on_before_the_log() -> None:
         script.hear(Reply(1, 1, Status.PARKED, ()))
 
 
-@pytest.mark.parametrize("step", ["copy", "heard"])
+@pytest.mark.parametrize("step", ["copy", "record"])
 @pytest.mark.parametrize("meanwhile", [[DONE], [EARLY, DONE]])
 def test_the_log_may_answer_while_its_caller_takes_in_the_early_answer(
     monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]

@@ -134,7 +134,7 @@ class Client:
         if connection is None:
             return
         used = {*self.session.handles, *(call.target for call in self.session.pending)}
-        assert self.session._unproved.keys() <= used, "what nobody is attached to is attached again"
+        assert self.session._attaching.keys() <= used, "what nobody is attached to is attached again"
         for body in connection.flush():
             message = codec.decode(body)
             connection.said.add(body)

@@ -51,7 +51,7 @@ class Way:
         self.name = self.route.next(now)
         return (self.name,)
 
-    def doubts(self, *_: object) -> bool:
+    def starts_group_check(self, *_: object) -> bool:
         """In a world there is one group."""
         return False
 
@@ -65,7 +65,7 @@ class Way:
 class SimulatedLink:
     """What a Link is to a Dialer."""
 
-    wants_to_write = spoiled = catching_up = watched = False
+    wants_to_write = is_corrupt = catching_up = watched = False
     unsent = b""
     role = SimpleNamespace(ours=True)
 
@@ -178,7 +178,7 @@ class Line:
 
     def tend(self, session: ClientSession, now: float) -> None:
         """As a turn of the service thread."""
-        self.dialer.tend(session, now)
+        self.dialer.tick(session, now)
         link = self.link
         if link is not None and link.welcome is None:
             # A Welcome says what the first words of a replica say here: until then it is what is known already.

@@ -104,7 +104,7 @@ def until(moment_s: float) -> str:
 class GuestLink(SimulatedLink):
     """One that begins with the shipping Link's handshake."""
 
-    _say = Link._say
+    _send = Link._send
     insists = False
 
     def __init__(self, name: str, number: int, carry: Callable[[SimulatedLink, bytes | None], None], key: Key) -> None:
@@ -123,7 +123,7 @@ class GuestLink(SimulatedLink):
         assert receive
         if self.binding is not None:
             binding, self.binding = self.binding, None
-            self._say(self._connector.hello(binding))  # type: ignore[misc]
+            self._send(self._connector.hello(binding))  # type: ignore[misc]
         said, self.inbox = self.inbox, []
         messages = []
         for message in said:
@@ -137,7 +137,7 @@ class GuestLink(SimulatedLink):
 
     def _answer(self, message: Message) -> None:
         if self.insists and isinstance(message, BoundChallenge):
-            self._say(Proof(message.proofs[0]))  # type: ignore[misc]
+            self._send(Proof(message.proofs[0]))  # type: ignore[misc]
             self._connector.satisfied = True
         else:
             Link._shake_hands(self, message)  # type: ignore[arg-type]
@@ -149,7 +149,7 @@ class GuestLine(Line):
     guest: Guest
 
     def tend(self, session: ClientSession, now: float) -> None:
-        self.dialer.tend(session, now)
+        self.dialer.tick(session, now)
         link = self.link
         if isinstance(link, GuestLink) and link.binding is not None:
             self._take_in(session, now)

@@ -276,7 +276,7 @@ class Process(SimulatedClient):
         if not self.alive or self._paused:
             return
         now = self.now()
-        former, self.session = self.session, self._service.look_around(now) or self.session
+        former, self.session = self.session, self._service.do_due_work(now) or self.session
         self._lost += former is not self.session
         self.line.tend(self.session, now)
         self._tell_news()

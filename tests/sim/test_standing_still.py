@@ -79,7 +79,7 @@ class Standing(ProgramsWorld):
         process.line.dialer._fresh = lambda: nonce(fresh(luck.randbytes(RANDOM_BYTES)), b"elsewhere", number)
         process.line._follows = process.line._follows or luck.random() < 0.7
         process.session._doubt_s = PATIENCE_S
-        process._service._nap = process.sleep
+        process._service._sleep = process.sleep
 
     def _strike(self, kind: str, luck: random.Random) -> None:
         if kind == "breakpoint":
