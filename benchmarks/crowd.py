@@ -15,7 +15,9 @@ from typing import Any, Self
 
 from dthreading.connection.link import Link
 from dthreading.connection.resolve import numeric
-from dthreading.session import ACQUIRE, GET, PUT, RELEASE, CallPolicy, ClientSession, PendingCall, State, Target
+from dthreading.session.calls import ACQUIRE, GET, PUT, RELEASE, CallPolicy, PendingCall, Target
+from dthreading.session.core import ClientSession
+from dthreading.session.lease import State
 from dthreading.wire.keys import Key
 from dthreading.wire.messages import Lifetime, Status
 from tests.server.cluster import Cluster

@@ -20,8 +20,8 @@ from dthreading.commands.printing import print_error
 from dthreading.commands.questions import settings_of
 from dthreading.connection import runtime
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
-from dthreading.session import State
 from dthreading.session.calls import READ
+from dthreading.session.lease import State
 
 __all__ = ["add_parser"]
 

@@ -27,22 +27,11 @@ from dthreading.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading.connection.os_calls import NEVER, boottime, check_stack_room, monotonic, sleep
 from dthreading.connection.service import Service
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
-from dthreading.session import (
-    Answer,
-    CallPolicy,
-    ClientSession,
-    Deadline,
-    Fate,
-    OnLost,
-    PendingCall,
-    Question,
-    State,
-    Target,
-    lost_by,
-    when_late,
-    when_lost,
-)
-from dthreading.session.calls import turns
+from dthreading.session.calls import Answer, CallPolicy, PendingCall, Question, Target, turns
+from dthreading.session.core import ClientSession
+from dthreading.session.endings import OnLost
+from dthreading.session.lease import State
+from dthreading.session.retry_policy import Deadline, Fate, lost_by, when_late, when_lost
 from dthreading.wire.messages import Status
 from dthreading.wire.module_names import readable
 from dthreading.wire.platforms import IS_LINUX

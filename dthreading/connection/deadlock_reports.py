@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from types import FrameType
 
-    from dthreading.session import ClientSession, PendingCall
+    from dthreading.session.calls import PendingCall
+    from dthreading.session.core import ClientSession
     from dthreading.wire.messages import Deadlocked, Probe
 
 __all__ = ["answer", "report", "takers"]

@@ -24,7 +24,8 @@ from dthreading.errors import (
     ProtocolError,
     WrongGroup,
 )
-from dthreading.session import ClientSession, State
+from dthreading.session.core import ClientSession
+from dthreading.session.lease import State
 from dthreading.wire import dead_peers
 from dthreading.wire import messages as wire
 from dthreading.wire.auth import Relayed

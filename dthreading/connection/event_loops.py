@@ -26,7 +26,7 @@ from dthreading.wire.limits import LANES_PER_SESSION_MAX
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
-    from dthreading.session import Answer, PendingCall, Question
+    from dthreading.session.calls import Answer, PendingCall, Question
 
 __all__ = [
     "AsyncCall",

@@ -13,7 +13,8 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.thread_ids import new_token
-from dthreading.session import ACQUIRE, RELEASE, ClientSession, PendingCall, Target
+from dthreading.session.calls import ACQUIRE, RELEASE, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire.messages import Status
 
 if TYPE_CHECKING:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.resolve import Endpoint
-    from dthreading.session import PendingCall
+    from dthreading.session.calls import PendingCall
     from dthreading.wire.identity import Identity
 
 __all__ = ["LAST_WRITE_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]

@@ -16,14 +16,14 @@ from dthreading.connection.notifier import INFO, logger
 from dthreading.connection.os_calls import Thread
 from dthreading.connection.thread_ids import thread_token
 from dthreading.errors import DThreadingError, NotAllowed
-from dthreading.session import ACQUIRE
+from dthreading.session.calls import ACQUIRE
 from dthreading.wire.platforms import LOCK_WAIT_S
 
 if TYPE_CHECKING:
     from types import FrameType
 
     from dthreading.config import Settings
-    from dthreading.session import PendingCall
+    from dthreading.session.calls import PendingCall
 
 __all__ = ["LONG_S", "endless", "sleep"]
 

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.link import Link
-    from dthreading.session import ClientSession, PendingCall
+    from dthreading.session.calls import PendingCall
+    from dthreading.session.core import ClientSession
 
 __all__ = ["LINGER_S", "Reader", "give_up", "read_own", "step_aside"]
 

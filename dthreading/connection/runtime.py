@@ -18,7 +18,7 @@ from dthreading.connection.thread_ids import renumber, thread_token
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dthreading.session import Target
+    from dthreading.session.calls import Target
 
 __all__ = ["TIMEOUT_MAX", "Client", "client", "drop", "exit_hooks", "forking_thread", "has_group", "thread_token"]
 

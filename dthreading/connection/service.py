@@ -31,7 +31,8 @@ from dthreading.connection.session_events import Reporter
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.connection.waker import Waker
 from dthreading.errors import GroupUnreachable
-from dthreading.session import Carrier, ClientSession, PendingCall, Target
+from dthreading.session.calls import Carrier, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
 

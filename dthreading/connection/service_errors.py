@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.dialer import Dialer
-    from dthreading.session import ClientSession
+    from dthreading.session.core import ClientSession
 
 __all__ = ["ServiceErrors"]
 

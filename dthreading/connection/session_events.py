@@ -17,7 +17,9 @@ from dthreading.connection import notifier
 from dthreading.connection.long_waits import LONG_S
 from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import NEVER
-from dthreading.session import ClientSession, PendingCall, State
+from dthreading.session.calls import PendingCall
+from dthreading.session.core import ClientSession
+from dthreading.session.lease import State
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import Lifetime
 

@@ -14,7 +14,7 @@ from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.connection.thread_ids import coroutines_of, frames_in
-from dthreading.session import PendingCall
+from dthreading.session.calls import PendingCall
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from dthreading.session import Target
+    from dthreading.session.calls import Target
 
 __all__ = ["UnusedObjects", "is_collecting"]
 

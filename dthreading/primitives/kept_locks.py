@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
     from dthreading.primitives.lifetimes import Pin
     from dthreading.primitives.permits_and_tasks import Taken
-    from dthreading.session import ClientSession, Target
+    from dthreading.session.calls import Target
+    from dthreading.session.core import ClientSession
 
 __all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
 

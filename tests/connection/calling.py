@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from dthreading.session import Target
+from dthreading.session.calls import Target
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from client_fake import Fake
 
 from dthreading.connection.client import Client, _tell_flags
 from dthreading.connection.link import NO_HURRY, NO_SIGNAL
-from dthreading.session import CHANGE, READ
+from dthreading.session.calls import CHANGE, READ
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Call, Keepalive

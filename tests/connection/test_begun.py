@@ -12,7 +12,7 @@ from client_fake import Fake
 import dthreading.connection.client
 from dthreading.connection.client import Client
 from dthreading.errors import GroupUnreachable
-from dthreading.session import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
+from dthreading.session.calls import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
 from dthreading.wire.messages import Call
 from tests.connection.calling import Caller, said, target, until
 from tests.tracing import struck_at

@@ -29,7 +29,7 @@ from dthreading.errors import (
     OutcomeUnknown,
     WrongGroup,
 )
-from dthreading.session import (
+from dthreading.session.calls import (
     ACQUIRE,
     CHANGE,
     GET,
@@ -42,7 +42,7 @@ from dthreading.session import (
     WAIT_CONDITION,
     Answer,
 )
-from dthreading.session import State as SessionState
+from dthreading.session.lease import State as SessionState
 from dthreading.wire.messages import Attach, Call, Close, Detach, Ended, Keepalive, Open, Resume, Withdraw
 from tests.connection.calling import Caller, said, target, until
 

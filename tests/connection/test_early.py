@@ -12,7 +12,7 @@ from client_fake import Fake
 
 from dthreading.config import Lost
 from dthreading.connection.client import Client
-from dthreading.session import READ, RELEASE
+from dthreading.session.calls import READ, RELEASE
 from dthreading.wire.messages import Call, Close, CloseAtEnd, Reply, Status
 from tests.connection.calling import Caller, said, target, until
 

@@ -26,7 +26,8 @@ from dthreading.connection.admin_client import ask_any
 from dthreading.connection.dialer import Dialer
 from dthreading.connection.discovery import Finder
 from dthreading.errors import GroupUnreachable
-from dthreading.session import READ, ClientSession, PendingCall, Target
+from dthreading.session.calls import READ, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire.messages import Lifetime
 from tests.connection.calling import until
 
@@ -59,7 +60,7 @@ def replicas_in(path: Path) -> list[int]:
 PROGRAM = """
 import os, sys
 from dthreading.connection import runtime
-from dthreading.session import *
+from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
 from dthreading.wire.messages import Lifetime
 lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
 client = runtime.client()
@@ -300,7 +301,7 @@ def test_a_killed_group_is_started_again_and_knows_all(home: Path) -> None:
     one = program("""
         import os
         from dthreading.connection import runtime
-        from dthreading.session import *
+        from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
         from dthreading.wire.messages import Lifetime
         lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
         client = runtime.client()

@@ -17,7 +17,8 @@ from client_fake import Fake
 from dthreading.config import Lost
 from dthreading.connection import session_events
 from dthreading.connection.client import Client
-from dthreading.session import ACQUIRE, READ, ClientSession, PendingCall
+from dthreading.session.calls import ACQUIRE, READ, PendingCall
+from dthreading.session.core import ClientSession
 from tests.connection.calling import target, until
 
 MakeClient = Callable[..., Client]

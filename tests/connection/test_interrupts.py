@@ -18,7 +18,7 @@ import dthreading.session.call_slots
 import dthreading.session.calls
 import dthreading.session.core
 from dthreading.connection.client import Client
-from dthreading.session import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
+from dthreading.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
 from tests.connection.calling import target, until
 from tests.tracing import interrupted_at
 

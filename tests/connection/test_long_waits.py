@@ -14,7 +14,7 @@ from client_fake import Fake
 from dthreading.config import Settings
 from dthreading.connection import long_waits, session_events
 from dthreading.connection.client import Client
-from dthreading.session import ACQUIRE, READ, RELEASE
+from dthreading.session.calls import ACQUIRE, READ, RELEASE
 from tests.connection.calling import Caller, target, until
 from tests.server.cluster import Cluster
 

@@ -26,7 +26,7 @@ from dthreading.errors import (
     LockLost,
     OutcomeUnknown,
 )
-from dthreading.session import (
+from dthreading.session.calls import (
     ACQUIRE,
     CHANGE,
     END_ACTION,
@@ -40,10 +40,10 @@ from dthreading.session import (
     WAIT_BARRIER,
     WAIT_CONDITION,
     CallPolicy,
-    Deadline,
     PendingCall,
 )
-from dthreading.session import State as SessionState
+from dthreading.session.lease import State as SessionState
+from dthreading.session.retry_policy import Deadline
 from dthreading.wire.messages import Status
 from tests.connection.calling import target, until
 

@@ -27,7 +27,8 @@ from dthreading.connection import reader
 from dthreading.connection.client import Client
 from dthreading.connection.link import Link, ReadRole
 from dthreading.errors import GroupUnreachable
-from dthreading.session import ACQUIRE, READ, State, Target
+from dthreading.session.calls import ACQUIRE, READ, Target
+from dthreading.session.lease import State
 from dthreading.wire import codec
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame

@@ -24,7 +24,7 @@ PROGRAM = """
 import faulthandler, gc, itertools, os, random, signal, sys, threading, time, warnings
 from dthreading.connection import runtime
 from dthreading.errors import *
-from dthreading.session import *
+from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, WAIT_EVENT, Target
 from dthreading.wire.messages import Lifetime
 
 warnings.simplefilter("ignore", DeprecationWarning)

@@ -12,7 +12,7 @@ from client_fake import Fake, State
 
 from dthreading.connection.client import Client
 from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError, WrongGroup
-from dthreading.session import ACQUIRE, READ
+from dthreading.session.calls import ACQUIRE, READ
 from dthreading.wire.messages import Close, Resume
 from tests.connection.calling import Caller, said, target, until
 from tests.connection.stranger import SORTS, Stranger

@@ -9,7 +9,7 @@ import pytest
 
 from dthreading.connection import event_loops
 from dthreading.errors import GroupUnreachable
-from dthreading.session import CHANGE, Question
+from dthreading.session.calls import CHANGE, Question
 
 
 def test_a_call_that_fails_while_the_process_ends_is_told_once_before_that(

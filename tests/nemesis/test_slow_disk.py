@@ -7,7 +7,7 @@ import time
 
 from dthreading import config
 from dthreading.connection.client import Client
-from dthreading.session import READ, RELEASE, TRY_ACQUIRE, Target
+from dthreading.session.calls import READ, RELEASE, TRY_ACQUIRE, Target
 from dthreading.testing.groups import Group
 
 DELAY_S = 0.3

@@ -13,7 +13,8 @@ from dthreading.primitives import kept_locks as module
 from dthreading.primitives.holds import Hold, Holds
 from dthreading.primitives.kept_locks import KeptLock
 from dthreading.primitives.lifetimes import Pin
-from dthreading.session import ClientSession, Target
+from dthreading.session.calls import Target
+from dthreading.session.core import ClientSession
 from dthreading.wire.messages import Lifetime, Opened, Reply, Status
 from tests.tracing import calling_at
 

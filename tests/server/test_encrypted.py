@@ -20,7 +20,7 @@ import pytest
 from dthreading.config import Settings
 from dthreading.connection import admin_client
 from dthreading.connection.client import Client
-from dthreading.session import ACQUIRE, RELEASE, Target
+from dthreading.session.calls import ACQUIRE, RELEASE, Target
 from dthreading.wire.messages import Lifetime
 from tests.server.cluster import Cluster
 

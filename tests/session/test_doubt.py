@@ -7,8 +7,8 @@ from collections import deque
 
 import pytest
 
-from dthreading.session import ClientSession, PendingCall, Target
-from dthreading.session.calls import ACQUIRE
+from dthreading.session.calls import ACQUIRE, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire import messages as wire
 from dthreading.wire.nonces import marked
 

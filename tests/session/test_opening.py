@@ -3,12 +3,8 @@
 
 from __future__ import annotations
 
-from dthreading.session import (
-    ACQUIRE,
-    ClientSession,
-    PendingCall,
-)
-from dthreading.session.calls import CHANGE, GET
+from dthreading.session.calls import ACQUIRE, CHANGE, GET, PendingCall
+from dthreading.session.core import ClientSession
 from dthreading.wire.messages import (
     Acknowledge,
     Close,

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded, NotAuthenticated
-from dthreading.session import (
+from dthreading.session.calls import (
     ACQUIRE,
+    CALL_GUARDED,
     CHANGE,
     GET,
     PUT,
@@ -17,10 +18,9 @@ from dthreading.session import (
     WAIT_CONDITION,
     CallPolicy,
     PendingCall,
-    State,
     Target,
 )
-from dthreading.session.calls import CALL_GUARDED
+from dthreading.session.lease import State
 from dthreading.wire import codec, limits
 from dthreading.wire.messages import (
     WITHDRAWN,

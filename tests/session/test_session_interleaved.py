@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from dthreading.session import ACQUIRE, ClientSession, PendingCall, Target
 from dthreading.session.call_slots import CallSlots
+from dthreading.session.calls import ACQUIRE, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status

@@ -21,7 +21,7 @@ from dthreading.connection.service import Service
 from dthreading.connection.thread_ids import rename
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives import process_records
-from dthreading.session import Answer, PendingCall, Target
+from dthreading.session.calls import Answer, PendingCall, Target
 from tests.sim.client import SWITCH_US, SimulatedClient
 from tests.sim.network import evenly
 from tests.sim.strands import Gone, Strand

@@ -18,7 +18,8 @@ from dthreading import config
 from dthreading.connection import runtime
 from dthreading.errors import GroupUnreachable, from_wire
 from dthreading.primitives import process_records
-from dthreading.session import Answer, CallPolicy, ClientSession, PendingCall, Target
+from dthreading.session.calls import Answer, CallPolicy, PendingCall, Target
+from dthreading.session.core import ClientSession
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status

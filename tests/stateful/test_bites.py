@@ -16,7 +16,7 @@ from hypothesis import Phase
 
 import dthreading
 from dthreading.connection import runtime
-from dthreading.session import ClientSession
+from dthreading.session.core import ClientSession
 from replicas.objects.barrier import Barrier
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.condition import Condition

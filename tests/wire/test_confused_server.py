@@ -10,7 +10,7 @@ import pytest
 
 from dthreading.config import Settings
 from dthreading.connection.client import Client
-from dthreading.session import ACQUIRE, RELEASE, Target
+from dthreading.session.calls import ACQUIRE, RELEASE, Target
 from dthreading.wire import messages as wire
 from tests.connection.fake import SECRET, Fake
 

@@ -13,7 +13,9 @@ import msgpack
 import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError
-from dthreading.session import ACQUIRE, ClientSession, PendingCall, State, Target
+from dthreading.session.calls import ACQUIRE, PendingCall, Target
+from dthreading.session.core import ClientSession
+from dthreading.session.lease import State
 from dthreading.wire import codec, limits, values
 from dthreading.wire import messages as wire
 from replicas.daemon.sockets import clients

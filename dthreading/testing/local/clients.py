@@ -11,7 +11,8 @@ from dthreading import config
 from dthreading.connection.thread_ids import rename, thread_token
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.session import Answer, CallPolicy, OnLost, Question, Target, loss
+from dthreading.session.calls import Answer, CallPolicy, Question, Target
+from dthreading.session.endings import OnLost, loss
 from dthreading.testing.local.current_client import CurrentClient
 from dthreading.testing.local.session import Call, Session
 from dthreading.wire import messages as wire

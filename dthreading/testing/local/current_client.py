@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dthreading.connection import runtime
 
 if TYPE_CHECKING:
-    from dthreading.session import Target
+    from dthreading.session.calls import Target
 
 __all__ = ["CurrentClient", "known_as"]
 

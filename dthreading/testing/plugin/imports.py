@@ -10,8 +10,7 @@ from typing import Any, Final
 
 from dthreading.kinds import Family, kinds_of
 from dthreading.primitives.proxy import Proxy
-from dthreading.session import CallPolicy
-from dthreading.session.calls import READ
+from dthreading.session.calls import READ, CallPolicy
 
 __all__ = ["Imports"]
 

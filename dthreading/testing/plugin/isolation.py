@@ -32,8 +32,7 @@ from dthreading.primitives.permits_and_tasks import Taken
 from dthreading.primitives.proxy import Proxy, private
 from dthreading.primitives.read_write_lock import Levels
 from dthreading.primitives.signals import Event
-from dthreading.session import Target
-from dthreading.session.calls import CHANGE, RELEASE
+from dthreading.session.calls import CHANGE, RELEASE, Target
 from dthreading.testing.groups import ask_each
 from dthreading.testing.plugin.imports import Imports
 from dthreading.testing.plugin.wait_timeouts import Waits
