@@ -98,7 +98,7 @@ class DeadlocksWorld(CoroutinesWorld):
             mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
             mock.patch.object(with_statement, "logger"),
             mock.patch.object(locks, "logger"),
-            mock.patch.multiple(long_waits, logger=SimpleNamespace(hears=lambda _: False), _wait=wait, endless={}),
+            mock.patch.multiple(long_waits, logger=SimpleNamespace(is_enabled=lambda _: False), _wait=wait, endless={}),
             mock.patch.object(thread_ids, "_OURS", (thread_ids._OURS, processes.__file__, strands.__file__)),
         ):
             super().run()
@@ -109,8 +109,8 @@ class DeadlocksWorld(CoroutinesWorld):
         process._own[config, "_bound"] = settings = process._own[config, "_bound"]._replace(on_deadlock="raise")
         (client,) = process._own[runtime, "_clients"].values()
         client._sleep = partial(long_waits.sleep, settings=settings)
-        fresh, heard = process.line.dialer._fresh, process.line.heard
-        process.line.dialer._fresh = lambda: marked(fresh(), 0, 0)
+        fresh, heard = process.line.dialer._new_nonce, process.line.heard
+        process.line.dialer._new_nonce = lambda: marked(fresh(), 0, 0)
 
         def hears(*arguments: Any) -> Any:
             self._current = process

@@ -76,7 +76,7 @@ class Standing(ProgramsWorld):
         luck, number = self.kernel.luck(f"nonces {process.name}"), int(part.name[1:])
         # Whoever takes the place of another is the same process, with another program.
         fresh = partial(marked, began=1, stack=16 * process.node)
-        process.line.dialer._fresh = lambda: nonce(fresh(luck.randbytes(RANDOM_BYTES)), b"elsewhere", number)
+        process.line.dialer._new_nonce = lambda: nonce(fresh(luck.randbytes(RANDOM_BYTES)), b"elsewhere", number)
         process.line._follows = process.line._follows or luck.random() < 0.7
         process.session._doubt_s = PATIENCE_S
         process._service._sleep = process.sleep
