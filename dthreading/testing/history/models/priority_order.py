@@ -19,7 +19,7 @@ from types import FunctionType
 from typing import Any, Final
 from uuid import UUID
 
-__all__ = ["NoPriorityError", "priority"]
+__all__ = ["priority"]
 
 NOTHING: Final = object()
 
@@ -28,29 +28,17 @@ ORDERED: Final = (date, time, timedelta, Decimal, Fraction, Enum, PurePath, UUID
 """The types whose order the replicas know too; enums only if they are ordered."""
 
 
-class NoPriorityError(Exception):
-    """The item cannot be ordered.
-
-    Args:
-        raises: the name of the exception that `put` raises.
-
-    """
-
-    def __init__(self, raises: str) -> None:
-        super().__init__(raises)
-        self.raises = raises
-
-
 def priority(item: Any) -> Any:
     """A key that Python compares as the queue compares the item.
 
     Raises:
-        NoPriorityError: there is nothing to compare it by.
+        TypeError: there is nothing to compare it by.
+        ValueError: it contains a NaN.
 
     """
     prefix, whole = _prefix(item)
     if prefix is NOTHING or (prefix == () and not whole):
-        raise NoPriorityError("TypeError")
+        raise TypeError("no part of it has an order")
     return prefix
 
 
@@ -59,7 +47,7 @@ def _prefix(item: Any) -> tuple[Any, bool]:
     if type(item).__module__ == "numpy" and not item.ndim:
         item = item.item() if item == item else float("nan")  # noqa: PLR0124 - NaT differs from itself
     if isinstance(item, float | Decimal) and "nan" in str(item).lower():
-        raise NoPriorityError("ValueError")
+        raise ValueError("NaN has no order")
     owner = next(cls for cls in type(item).__mro__ if "__lt__" in vars(cls))
     if getattr(vars(owner).get("__dataclass_params__"), "order", False):
         item = tuple([getattr(item, field.name) for field in fields(owner) if field.compare])
@@ -75,7 +63,7 @@ def _prefix(item: Any) -> tuple[Any, bool]:
         return NOTHING, False
     is_user_defined = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
     if is_user_defined or not isinstance(item, PLAIN + ORDERED):
-        raise NoPriorityError("TypeError")
+        raise TypeError("only user code knows its order")
     return item, True
 
 

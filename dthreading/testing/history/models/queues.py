@@ -24,7 +24,7 @@ from typing import Any, ClassVar, NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
-from dthreading.testing.history.models.priority_order import NoPriorityError, priority
+from dthreading.testing.history.models.priority_order import priority
 from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
@@ -267,8 +267,8 @@ class PriorityQueue(Queue):
             if call.operation == "put":
                 try:
                     self._priorities[call.number] = priority(call.argument(0, None))
-                except NoPriorityError as error:
-                    self._without_priority[call.number] = error.raises
+                except (TypeError, ValueError) as error:
+                    self._without_priority[call.number] = type(error).__name__
 
     def do_put(self, state: Stock, call: Call) -> Answers:
         wrong = self._without_priority.get(call.number)
