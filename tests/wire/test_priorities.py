@@ -210,7 +210,7 @@ def test_what_is_plain_in_other_clothes_is_plain(item: Any, priority: Any) -> No
 def test_what_is_no_number_has_no_place(item: Any) -> None:
     with pytest.raises(ValueError, match="has no place in an order"):
         priority_of((1, item))
-    with pytest.raises(model.NoPriorityError, match="ValueError"):
+    with pytest.raises(ValueError, match="NaN has no order"):
         model.priority((1, item))
 
 
@@ -223,7 +223,7 @@ def test_a_subclass_with_an_order_of_its_own_is_refused() -> None:
     """It would be served in the opposite one."""
     with pytest.raises(TypeError, match="cannot order by a Backwards"):
         priority_of((1, Backwards(1)))
-    with pytest.raises(model.NoPriorityError, match="TypeError"):
+    with pytest.raises(TypeError, match="only user code knows its order"):
         model.priority((1, Backwards(1)))
 
 
