@@ -6,7 +6,8 @@ new, and whether the leader lives. If not, it takes the next term, reads the log
 on, and leads. After a lost connection a replica assumes nothing, and begins by reading.
 
 A promoted standby may lack the end of the log. The last leader knows all that was answered, and writes it back as a
-snapshot. Any other replica waits for that leader, and failing that makes a new beginning in which all sessions end.
+snapshot. Any other replica waits for that leader, and failing that starts over from its own state, with all sessions
+ended.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ AWAITED_ELECTIONS: Final = 10
 
 
 class DatabaseLog:
-    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `question` and `chore`.
+    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `question` and
+    `snapshot_task`.
 
     Args:
         replica: an id that the database has given.
@@ -102,15 +104,15 @@ class DatabaseLog:
         self.calm_until_ms = 0
 
         self.question: Question | None = None
-        """The next question, which the daemon takes and asks; it passes the answer to `heard`."""
+        """The next question. The daemon takes it, sends it, and passes the answer to `heard`."""
         self.snapshot_task: SnapshotTask | None = None
-        """The next task, which the daemon takes and does; then it calls `finished`."""
+        """The next one. The daemon takes it, carries it out, and calls `finished`."""
         self.wants_snapshot = False
         """Whether the daemon is to make the replica write a snapshot."""
         self.verdict = ""
         """Why this replica has to be restarted. Once set, it asks nothing more."""
         self.is_damaged = False
-        """With the verdict: the log cannot be read behind `chosen`, and the next start would find the same."""
+        """With the verdict: the log cannot be read after `chosen`, and a restart would find the same."""
 
         self._address, self._leap, self._timing, self._luck = address, leap, timing, luck
         self._now_ms = self.wake_ms = self._asked_ms = now_ms
@@ -120,11 +122,11 @@ class DatabaseLog:
         self._read_due = True
         self._task_running = False
         self._own_snapshot = self._stored_snapshot = slot  # slots of the newest snapshot here, and in the database
-        self._pending_verdict = ""  # the verdict, while the database is told
+        self._pending_verdict = ""  # the verdict, until the doubt is recorded
         self._was_disconnected = False  # a connection was lost, so the database may be another one
 
         self._term = 0  # the term, while it is this replica's
-        self._was_last_leader = False  # nobody has led since this replica did, as far as it has seen
+        self._was_last_leader = False  # as far as it has seen, nobody has led since
         self._unanswered: Batch | None = None  # the last batch sent, until it is known to be chosen
         self._next: list[tuple[int, bytes]] = []
         self._next_bytes = 0
@@ -134,14 +136,12 @@ class DatabaseLog:
         self._tokens_in_flight: list[object] = []
         self._successor: int | None = None
 
-        self._last_sign: tuple[int, ...] = ()  # the leader's last sign of life; () after a lost connection
-        self._silent_ms = self._reconnected_ms = (
-            0  # when the leader counts as silent; when all have had time to reconnect
-        )
+        self._last_sign: tuple[int, ...] = ()  # the leader's last sign of life; () after a disconnect
+        self._silent_ms = self._reconnected_ms = 0  # when the leader times out; when all can have reconnected
         self._missed = 0  # consecutive reads that did not find the leader's connection
         self._doubted_ms: int | None = None
 
-    # --- what it is, to read
+    # --- state
 
     @property
     def role(self) -> Role:
@@ -167,7 +167,7 @@ class DatabaseLog:
         return self._successor is not None
 
     def entries_after(self, slot: int) -> list[Entry]:
-        """Asked before a newcomer is made a member, and there are none here."""
+        """Only needed before a newcomer is promoted, and this kind of group has no newcomers."""
         raise NotImplementedError
 
     def present(self) -> frozenset[int]:
@@ -221,7 +221,7 @@ class DatabaseLog:
             self._was_last_leader, self._unanswered, self._read_due = False, None, True
 
     def finished(self) -> None:
-        """The task is over. The next read shows what has come of it."""
+        """The snapshot task has ended. The next read shows its result."""
         self._task_running = False
 
     def step(self, source: int, message: PeerMessage) -> None:
@@ -289,7 +289,7 @@ class DatabaseLog:
     def _start_task(self, task: SnapshotTask) -> None:
         self.snapshot_task, self._task_running = task, True
 
-    # --- what the database says
+    # --- the database's answers
 
     def heard(self, answer: Answer) -> None:
         """The answer to the last question."""
@@ -396,13 +396,13 @@ class DatabaseLog:
             return
         self.leader = None
         if doubt >= Doubt.LOSS and not self._was_last_leader and (found.leader or knows_more):
-            # After the last leader, those go first who know more than the database.
+            # The last leader goes first, then the replicas that know more than the database.
             stands = waited_ms >= (awaited_ms if knows_more else awaited_ms * 3 // 2)
         elif doubt >= Doubt.LOSS and self._was_last_leader and found.recorded != found.here:
             # A later leader's whole term may be lost. Only that leader can see this, so it goes first.
             stands = found.term < self.promised.round or now_ms >= self._reconnected_ms
         else:
-            # A leader's connection that is cut is there again by the next read.
+            # A leader that has only lost its connection is back by the next read.
             stands = (
                 self._was_last_leader
                 or found.leader in {0, self.replica}
@@ -470,16 +470,16 @@ class DatabaseLog:
                 self.configuration = decode_configuration(entry.value)
 
     def _report_divergence(self, found: Found) -> None:
-        """Records a doubt and ends: the database's log differs from ours, and its leader cannot know what was lost."""
+        """Records a doubt and exits: the database's log differs from ours, and its leader cannot know what is lost."""
         self.is_damaged = bool(self._term) and not self._was_disconnected and found.snapshot <= self.chosen
         self._step_down()
         self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
         self._pending_verdict = f"the database has lost or changed entries of the log near slot {self.chosen}"
 
-    # --- from the term to the lead
+    # --- from taking the term to leading
 
     def _prepare_to_lead(self, found: Found) -> None:
-        """Prepares to lead. The term is ours, and its commit has carried all earlier ones to the standby."""
+        """The term is ours, and its commit has carried all earlier ones to the standby."""
         doubt = self._doubt(found)
         if self._task_running or (found.last >= self.chosen and not self._catch_up(found)):
             return
@@ -488,7 +488,7 @@ class DatabaseLog:
         elif found.last < self.chosen:
             self._save(Doubt.NONE)
         elif self._unanswered is not None:
-            # Others may have read it from a primary that is no more.
+            # Others may have read it from a primary that has since failed.
             self._planned = Append(self._term, self._unanswered, begins=False)
         else:
             self._lead(found, doubt)

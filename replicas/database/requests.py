@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica asks of the database that keeps its log, and what it is told. Values only.
+"""The questions that a replica sends to the database that keeps its log, and the answers. Values only.
 
-Questions go over one connection, one at a time, and each has one answer before the next is asked. So no answer can be
-taken for that of another question, and all between two `Lost` were given by the same database.
+Questions go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
+another's, and all answers between two `Lost` come from the same database.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Batch(NamedTuple):
 
 
 class Read(NamedTuple):
-    """Who leads, who is there, and what stands behind this slot. From the leader it is a sign of life as well."""
+    """Reads the leader, the connected servers, and the log after this slot. From the leader it is also a heartbeat."""
 
     after: int
 
@@ -76,7 +76,7 @@ class Append(NamedTuple):
 
 class Confirm(NamedTuple):
     """Checks that it is still this term. As durable as an append: a primary that was replaced, and does not know it,
-    would confirm a mere read for ever.
+    would go on answering plain reads.
     """
 
     term: int
@@ -123,7 +123,7 @@ class Written(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """The connection has ended, or was given up: what was asked may have happened or not, or may happen yet."""
+    """The connection has ended or was abandoned. The question may or may not have taken effect, or still may."""
 
     why: str
 
@@ -131,16 +131,16 @@ class Lost(NamedTuple):
 Answer: TypeAlias = Found | Written | Lost
 
 
-# --- beside the questions, one at a time: each ends with `DatabaseLog.finished`, whether it went well or not
+# --- snapshot tasks, one at a time beside the questions; `DatabaseLog.finished` follows each, even if it failed
 
 
 class Save(NamedTuple):
-    """Let the newest snapshot of this replica be the database's, if the term is still this replica's."""
+    """Stores this replica's newest snapshot in the database, if the term is still this replica's."""
 
     term: int
     doubt: Doubt
-    """From `LOSS` on, a new beginning is saved instead, made of that snapshot as by `--restore`. That
-    clears the doubt.
+    """From `LOSS` on, a fresh state is stored instead, made from that snapshot as by `--restore`. That clears the
+    doubt.
     """
 
 

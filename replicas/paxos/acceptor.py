@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The acceptor's state: promised ballot, accepted entries, slots that the disk may have lost, and what is synced. The
-only writer of records.
+"""The acceptor's state: the promised ballot, accepted entries, slots that the disk may have lost, and what is synced.
 
-It knows no messages and no time. Batches are numbered; a batch is sealed when the shell takes it, and counted when the
-shell says that it is synced. Slots below `durable` + 1 have no write under way.
+It is the only writer of records, and knows no messages. Batches are numbered: one is sealed when the shell takes it,
+and counts as durable when the shell reports its sync. No slot up to `durable` has a write pending.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class Acceptor:
         self.log = Log(durable.snapshot_slot, durable.chain, durable.entries)
         self.doubtful = {slot for slot in durable.doubtful if slot > durable.snapshot_slot}
         self.unsealed: list[Record] = []
-        """What is to be persisted and was not handed out."""
+        """Records to be persisted that the shell has not taken yet."""
         self._lowest = _NONE_WRITTEN
         self._unsynced: deque[_Batch] = deque()
         self._batch = 0
@@ -46,9 +45,7 @@ class Acceptor:
         self.unsealed.append(Promised(ballot))
 
     def write(self, *entries: Entry) -> None:
-        """Accept these entries, the lowest slot first, or learn that they are chosen; in either case whatever this disk
-        once held there matters no more.
-        """
+        """Accept these entries, lowest slot first, or learn that they are chosen. Their slots leave `doubtful`."""
         self.log.put(*entries)
         self.unsealed += entries
         self._lowest = min(self._lowest, entries[0].slot)
@@ -69,13 +66,13 @@ class Acceptor:
         return not self.unsealed and not self._unsynced
 
     def seal(self, now_ms: int) -> tuple[list[Record], int]:
-        """What has to be persisted since the last time, and the number of that batch, or 0."""
+        """The records to persist since the last call, and the number of that batch; 0 if there are none."""
         if not self.unsealed:
             return [], 0
         records, self.unsealed = self.unsealed, []
         chosen = self.log.chosen
         if chosen > self._chosen_written:
-            # Rides along and is never waited for. The entries it speaks of were written before it in the same stream.
+            # Needs no sync of its own: the entries that it covers precede it in the same stream.
             self._chosen_written = chosen
             records.append(ChosenTo(chosen))
         number = self._batch = self._batch + 1
@@ -92,11 +89,11 @@ class Acceptor:
             self.promised_durably = batch.promised
 
     def waiting_since_ms(self) -> int | None:
-        """When the oldest batch was handed out that is not on disk yet."""
+        """When the oldest unsynced batch was sealed."""
         return self._unsynced[0].taken_ms if self._unsynced else None
 
     def paused(self, late_ms: int) -> None:
-        """A stop of the process for so long; its disk may have finished long ago."""
+        """The process was paused for so long; the disk may have finished long ago."""
         self._unsynced = deque(batch._replace(taken_ms=batch.taken_ms + late_ms) for batch in self._unsynced)
 
     def restart(self, slot: int, chain: int) -> None:

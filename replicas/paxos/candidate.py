@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phase 1: the votes a candidate has, and what it must propose again. It sends nothing and knows no time.
+"""Phase 1: the votes that a candidate has, and what it must propose again. It sends nothing and knows no time.
 
-A candidacy is first a pre-vote, which changes no state anywhere, then a preparation under the ballot that it owns.
-For each slot the value accepted under the highest ballot is taken; the rule of the paper, per slot, over a range.
+A candidacy starts as a pre-vote, which changes no state anywhere, and goes on to prepare under its own ballot. For each
+slot it takes the value that was accepted under the highest ballot.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, decod
 
 
 class _Vote:
-    """What one acceptor has promised so far: its pages come one after the other."""
+    """What one acceptor has promised so far. Its pages arrive in order."""
 
     __slots__ = ("done", "floor", "next_slot", "unknown")
 
@@ -56,16 +56,16 @@ class Candidacy:
 
     @property
     def granted(self) -> bool:
-        """Whether a quorum would promise; this replica would."""
+        """Whether a quorum, counting this replica, would promise."""
         return len(self._granted.keys() | {self._replica}) >= self.configuration.quorum
 
     # --- the promises
 
     def promised(self, voter: int, message: Promise) -> int:
-        """One page of promises; the slot at which the next one begins, or 0 when there is nothing more to ask."""
+        """Records one page of a promise. Returns the first slot of the next page; 0 if there is none to ask for."""
         vote = self._votes.get(voter)
         if vote is None or vote.done or message.from_slot != vote.next_slot:
-            return 0  # no member, or a page that was there already
+            return 0  # not a member, or a duplicate page
         for entry in message.entries:
             self._find(entry)
         vote.floor = message.chosen
@@ -83,13 +83,13 @@ class Candidacy:
             assert entry.value == best.value, f"slot {entry.slot} has two values under {entry.ballot}"
 
     def unanswered(self) -> list[tuple[int, int]]:
-        """Who has not answered in full, with the slot from which it is to be asked."""
+        """The members that have not answered in full, each with the slot to ask it from."""
         if self.preparing:
             return [(member, vote.next_slot) for member, vote in self._votes.items() if not vote.done]
         return [(member, self.from_slot) for member in self._votes if member not in self._granted]
 
     def behind(self) -> tuple[int, int] | None:
-        """The voter that knows most, and its floor: a candidate must know as much before it may go on."""
+        """The voter with the highest floor, and that floor: the candidate must reach it before it goes on."""
         floors = (
             self._granted if not self.preparing else {m: vote.floor for m, vote in self._votes.items() if vote.done}
         )
@@ -97,7 +97,7 @@ class Candidacy:
         return None if best is None else (best, floors[best])
 
     def complete(self, acceptor: Acceptor) -> bool:
-        """Whether a quorum has promised in full, and for every slot a quorum of those that can know.
+        """Whether a quorum has promised in full, and for every slot a quorum of those that are not in doubt about it.
 
         This replica's own promise counts from the moment that it is on its disk.
         """
@@ -111,11 +111,11 @@ class Candidacy:
         return all(sum(slot not in unknown for unknown in done) >= quorum for slot in in_doubt)
 
     def recovered(self, acceptor: Acceptor, in_force: Ballot) -> list[Entry]:
-        """What has to be proposed again, from the first slot above the floor on, without a gap: values, or no-ops.
+        """The entries to propose again, without a gap from the first slot above the floor: found values, or no-ops.
 
-        A leader proposes LEADS behind everything that can have been chosen below its ballot. So behind a LEADS, in the
-        log or `in_force` at the floor, nothing of a lower ballot was chosen; and it must not be now, for it may follow
-        on what is not there ("primary order", as Zab calls it): a client's call on its attachment, say.
+        A leader proposes LEADS after everything that can have been chosen below its ballot. So after a LEADS, in the
+        log or `in_force` at the floor, nothing of a lower ballot was chosen. Nor may it be chosen now, as it may depend
+        on an entry that is missing ("primary order" in Zab): a client's call on its attachment, say.
         """
         log = acceptor.log
         for entry in log.span(log.chosen + 1, log.last):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whom this replica asks for chosen entries, up to where, and when it asks again."""
+"""Catching up: which replica is asked for chosen entries, up to which slot, and when to retry."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class CatchUp:
         self.target = 0
 
     def want(self, source: int, target: int, now_ms: int) -> bool:
-        """Slots up to `target` are to be had from `source`; whether to ask it now."""
+        """`source` has the slots up to `target`. Returns whether to ask it now."""
         self.target = max(self.target, target)
         if self.source == source and now_ms - self._asked_ms < self._retry_ms:
             return False
@@ -25,21 +25,20 @@ class CatchUp:
         return True
 
     def again(self, now_ms: int) -> int | None:
-        """Whom to ask once more, since no page came for long: the question or its answer was lost."""
+        """The replica to ask again, if the request or its answer seems lost."""
         if self.source is None or now_ms - self._asked_ms < self._retry_ms:
             return None
         self._asked_ms = now_ms
         return self.source
 
     def reached(self, known: int, now_ms: int) -> int | None:
-        """A page came and all up to `known` is known: whom to ask for the next one, if that is not all."""
+        """A page has brought all up to `known`. Returns the replica to ask for the next one, if more is wanted."""
         self._asked_ms = now_ms
         if known >= self.target:
             self.source = None
         return self.source
 
     def stop(self) -> None:
-        """Nothing is wanted any more, or not from there."""
         self.source = None
         self.target = 0
 

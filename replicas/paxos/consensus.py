@@ -17,15 +17,11 @@ class Timing:
     """All spans in milliseconds of the shell's monotonic clock."""
 
     heartbeat_ms: int = 100
-    """A leader says that it lives at least this often; what got no answer is sent again at this pace."""
+    """A leader sends a heartbeat at least this often. Unanswered messages are resent at the same interval."""
     election_ms: int = 500
-    """A leader that was not heard for so long is not live any more. Each replica waits one to two times as long, by
-    luck.
-    """
+    """A leader that was not heard for so long counts as dead. Each replica waits a random one to two times as long."""
     disk_ms: int = 1500
-    """A leader whose disk has not finished one sync for so long hands over: it still beats, but is no use as a
-    leader.
-    """
+    """A leader whose disk has not finished a sync for so long hands over: it sends heartbeats, but is of no use."""
 
 
 class Role(IntEnum):
@@ -43,7 +39,7 @@ class Output:
     """What must happen next; the order of the fields is the contract.
 
     `send_now` may leave at once. `send_after_sync` may leave only when `persist`, and the `persist` of every earlier
-    output, is on disk; then `synced(batch)` tells the core. `chosen` is contiguous, in order, each entry exactly once
+    output, is on disk; then the shell calls `synced(batch)`. `chosen` is contiguous, in order, each entry exactly once
     in the life of this object: to be applied soon, in this order.
     """
 
@@ -58,9 +54,9 @@ class Output:
     failed: list[object]
     """Tokens of confirm() that this replica can answer no more, since it leads no longer."""
     fetch_snapshot_from: int | None
-    """This replica is behind what that one keeps in entries: fetch its snapshot, store it, then call installed().
-    Said again at every heartbeat until it is done, so a shell that is at it ignores this, and one that failed just
-    waits."""
+    """That replica no longer has the entries that this one needs: fetch its snapshot, store it, then call installed().
+    Repeated at every heartbeat until then, so a shell that is fetching ignores it, and one that failed just waits.
+    """
 
     def __init__(self) -> None:
         # Written out: one is made on each turn, and default factories would cost it three times as much.
@@ -97,7 +93,7 @@ class Consensus(Protocol):
     guides: tuple[int, ...]
     calm_until_ms: int
 
-    # --- what it is
+    # --- state
 
     @property
     def role(self) -> Role: ...
@@ -128,7 +124,7 @@ class Consensus(Protocol):
     def silent(self) -> frozenset[int]: ...
     def behind(self) -> dict[int, int]: ...
 
-    # --- what is put in
+    # --- input
 
     def step(self, source: int, message: PeerMessage) -> None: ...
     def tick(self, now_ms: int) -> None: ...
@@ -143,7 +139,7 @@ class Consensus(Protocol):
     def installed(self, slot: int, configuration: Configuration, chain: int, promised: Ballot) -> None: ...
     def note_ballot_in_force(self, ballot: Ballot) -> None: ...
 
-    # --- what comes out
+    # --- output
 
     @property
     def wake_ms(self) -> int: ...

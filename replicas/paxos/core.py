@@ -3,7 +3,7 @@
 
 After "Paxos Made Moderately Complex" (van Renesse, Altinbuken), the roles collapsed into one process, over a contiguous
 log. A replica follows by default; it stands for election or leads, at most one of the two. What each role remembers is
-in acceptor.py, follower.py, candidate.py and leader.py; here are the rules of who speaks when.
+in acceptor.py, follower.py, candidate.py and leader.py; this file has the rules for sending and receiving messages.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from replicas.paxos.values import (
 
 
 class Paxos:
-    """One replica's part in the agreement. The shell's loop: step, tick and propose; then take, and do what it says."""
+    """One replica's consensus. The shell calls `step`, `tick` and `propose_all`, then does what `take` returns."""
 
     has_peers = True
 
@@ -78,21 +78,22 @@ class Paxos:
         self._candidacy: Candidacy | None = None
         self._leadership: Leadership | None = None
         self.leads = False
-        """Whether it is the leader, as far as it knows."""
+        """Whether `_leadership` is set. Stored, since it is read for each command."""
         self._output = Output()
         self._known = self._log.chosen  # chosen, and in our log, though perhaps not on our disk yet
-        self._chain_check = (0, 0)  # (slot, chain) that the leader has told and we have not reached
+        self._chain_check = (0, 0)  # the leader's latest (commit, chain), to compare with our log
         self._highest = self._acceptor.promised  # the highest ballot heard of
-        self._beat_ms = now_ms  # when the next heartbeat, or the next sending of votes, is due
+        self._beat_ms = now_ms  # when the next heartbeat, or resending of vote requests, is due
         self._deadline_ms = now_ms  # when a candidacy or a transfer is given up
         self._transferring = False
-        self._successor: int | None = None  # whom the transfer is for; None: whoever has most
+        self._successor: int | None = None  # the transfer's target; None: the most advanced follower
         self.calm_until_ms = 0
-        """Before that time `tick` would do nothing but note what time it is, and since the last one neither
-        the leader nor what is promised has changed. 0: it has to look."""
-        self._polled = 0  # counts a learner's questions, so that it asks all members in turn
+        """Before this time `tick` would only store the time, and neither the leader nor the promise has changed since
+        the last one. 0: a full `tick` is needed.
+        """
+        self._polled = 0  # counts a learner's fetches, so that it asks all members in turn
         self.guides: tuple[int, ...] = ()
-        """Other replicas that a learner may ask: those that it has heard to be members now."""
+        """Further replicas that a learner may fetch from: those that it has heard are members now."""
         certain = min((slot - 1 for slot in self._acceptor.doubtful), default=self._log.last)
         chosen = min(durable.chosen, self._log.last, certain)
         if chosen > self._log.chosen:
@@ -100,11 +101,10 @@ class Paxos:
         if len(self.configuration.members) == 1:
             self._election.deadline_ms = now_ms  # nobody to wait for
 
-    # --- what it is, to read ------------------------------------------------------------------------------------------
+    # --- state --------------------------------------------------------------------------------------------------------
 
     @property
     def role(self) -> Role:
-        """What this replica is now."""
         if self._leadership is not None:
             return Role.LEADER
         if self._candidacy is not None:
@@ -120,7 +120,9 @@ class Paxos:
 
     @property
     def follows(self) -> bool:
-        """Whether it has heard its leader lead under the present ballot: one that renews it may still be standing."""
+        """Whether it has had an Accept under the promised ballot. A leader that renews its ballot may still be in phase
+        1.
+        """
         return self._following is not None
 
     @property
@@ -136,7 +138,7 @@ class Paxos:
 
     @property
     def ballot(self) -> Ballot:
-        """The ballot under which this replica leads, stands or follows."""
+        """The ballot under which this replica leads, campaigns or follows."""
         return self._acceptor.promised
 
     @property
@@ -146,7 +148,7 @@ class Paxos:
 
     @property
     def told(self) -> int:
-        """How far others have said that they are; at least `chosen`."""
+        """The highest floor that others have reported; at least `chosen`."""
         return max(self._known, self._catch_up.target)
 
     @property
@@ -168,19 +170,19 @@ class Paxos:
 
     @property
     def last_proposed(self) -> int:
-        """The last slot that this leader has proposed to, be it its LEADS; 0 when it does not lead."""
+        """The last slot that this leader has proposed, its LEADS included; 0 when it does not lead."""
         return self._leadership.last if self._leadership is not None else 0
 
     def propose(self, value: bytes) -> int | None:
         """Propose a command; its slot, or None when this replica is no ready leader or its window is full.
 
-        The slot is a hint: another leader may put another value there. Whoever must know watches what is chosen.
+        The slot is a hint: another leader may put another value there. Only what is chosen counts.
         """
         return self.propose_all(deque([value]))
 
     def propose_all(self, values: deque[bytes]) -> int | None:
-        """The same for one after the other, as long as it is possible: those that were proposed are taken out of
-        `values`. The last one's slot, or None where there was none.
+        """Proposes commands from the front of `values` while there is room, and removes them. Returns the last one's
+        slot, or None if there was none.
         """
         leadership = self._leadership
         if leadership is None or self._transferring or leadership.barrier or not self.ready:
@@ -188,7 +190,7 @@ class Paxos:
         return leadership.propose_commands(values)
 
     def reconfigure(self, configuration: Configuration) -> int | None:
-        """Propose the configuration of the next epoch; None as propose(), or while another change is in flight."""
+        """Propose the configuration of the next epoch. None as for `propose`, or while another change is in flight."""
         leadership = self._leadership
         if leadership is None or self._transferring or leadership.barrier or not self.ready:
             return None
@@ -197,9 +199,7 @@ class Paxos:
         return leadership.barrier
 
     def present(self) -> frozenset[int]:
-        """The members that are there and nearly as far as this leader, which has heard them at this ballot. Empty when
-        it does not lead.
-        """
+        """The members that have answered this leader lately and are nearly caught up; none when it does not lead."""
         leadership = self._leadership
         if leadership is None:
             return frozenset()
@@ -213,7 +213,7 @@ class Paxos:
         return frozenset(leadership.silent(self._now_ms, self._timing.election_ms))
 
     def behind(self) -> dict[int, int]:
-        """How many entries each of its followers lacks, as far as a leader knows; nobody when it does not lead."""
+        """How many entries each follower lacks, as far as this leader knows; empty when it does not lead."""
         return {} if self._leadership is None else self._leadership.behind()
 
     @property
@@ -222,25 +222,23 @@ class Paxos:
         return self._leadership is not None and bool(self._leadership.barrier)
 
     def entries_after(self, slot: int) -> list[Entry]:
-        """Those of this replica's log, chosen or not. `slot` is not before the last snapshot's."""
+        """The entries of this replica's log, chosen or not. `slot` must not be below the last snapshot's."""
         return self._log.span(slot + 1, self._log.last)
 
     def confirm(self, token: object) -> bool:
-        """Ask whether this replica still leads, by a heartbeat round that starts after now; False when it does not
-        lead.
-        """
+        """Check that this replica still leads, by a heartbeat round that starts after now. False unless `ready`."""
         if not self.ready:
             return False
         self._confirmations.ask(token)
         return True
 
     def inform(self, replica: int) -> None:
-        """That follower waits for what was proposed up to now: tell it once it is chosen, not with the next message."""
+        """That follower waits for what has been proposed: send it the commit at once, not with the next Accept."""
         if self._leadership is not None:
             self._leadership.inform(replica)
 
     def synced(self, batch: int) -> None:
-        """Everything persisted up to and with this batch is on disk."""
+        """Everything persisted up to and including this batch is on disk."""
         self._acceptor.synced(batch)
         following, chosen = self._following, self._log.chosen
         if self._known > chosen or (following is not None and following.commit > chosen):
@@ -259,14 +257,14 @@ class Paxos:
         `promised`.
 
         The promise, and every accepted entry above the slot, are kept. Our promise rises to the peer's: those slots
-        count as accepted here from now on, which no leader with a lower ballot may hear. What is handed out next
-        follows the snapshot, even if it was not the newest thing known here.
+        count as accepted here from now on, which must not be reported to a leader with a lower ballot. What is handed
+        out next follows the snapshot, even if it was not the newest thing known here.
         """
         self._output.chosen = [entry for entry in self._output.chosen if entry.slot > slot]
         if slot <= self._log.chosen:
             return
         if self._leadership is not None:
-            self._step_down()  # more was chosen than its own count shows yet: rare, and simplest begun anew
+            self._step_down()  # more is chosen than its own count shows: rare, so it simply starts over
         self._promise_at_least(promised)
         self._acceptor.restart(slot, chain)
         self._known = max(self._known, slot)
@@ -276,12 +274,12 @@ class Paxos:
         self._raise_floor()
 
     def note_ballot_in_force(self, ballot: Ballot) -> None:
-        """A snapshot holds the LEADS of `ballot`, which is in force at the floor and not in the log any more."""
+        """A snapshot holds the LEADS of `ballot`, which is in force at the floor but no longer in the log."""
         self.ballot_in_force = max(self.ballot_in_force, ballot)
 
     def hand_over(self, target: int | None = None) -> None:
-        """Pass leadership to `target`, or to the follower that has most, and propose nothing more. (A stop, a disk that
-        hangs, a leader that is to be removed.)
+        """Pass leadership to `target`, or to the most advanced follower, and propose nothing more. For a shutdown, a
+        disk that hangs, or a leader that is to be removed.
         """
         leadership = self._leadership
         if leadership is None or self._transferring or not leadership.followers:
@@ -294,7 +292,7 @@ class Paxos:
 
     @property
     def due(self) -> bool:
-        """Whether take() may have something to say. Cheaper than to ask it, and never False when it would."""
+        """Whether `take` may return anything. Cheaper than calling it, and never False when it would."""
         if self._acceptor.unsealed or not self._output.is_empty:
             return True
         if self._leadership is not None:
@@ -333,10 +331,10 @@ class Paxos:
         if acknowledgement is not None:
             self._output.send_after_sync.append((following.leader, acknowledgement))
 
-    # --- what arrives -------------------------------------------------------------------------------------------------
+    # --- incoming messages --------------------------------------------------------------------------------------------
 
     def step(self, source: int, message: PeerMessage) -> None:
-        """A message of consensus from replica `source` arrived."""
+        """Handle a message from replica `source`."""
         match message:
             case Accepted():
                 self._on_accepted(source, message)
@@ -411,7 +409,7 @@ class Paxos:
     # --- phase 1 ------------------------------------------------------------------------------------------------------
 
     def _refuses(self, source: int, transfer: bool) -> bool:
-        """Whether we have a live leader that is not the one who asks. Its own higher Prepare is always heard."""
+        """Whether we have a live leader other than `source`. The leader's own higher Prepare is always accepted."""
         if transfer:
             return False
         return self.leader not in {None, source}
@@ -473,7 +471,7 @@ class Paxos:
         candidacy = self._candidacy
         if self._leadership is not None:
             if message.promised > self._leadership.ballot:
-                # It promised in somebody's failed candidacy: without a ballot above that, it is shut out for ever.
+                # It promised a candidate that failed. Without a higher ballot of ours it would be shut out for ever.
                 self._prepare(transfer=False)
         elif candidacy is not None:
             if message.chosen > self._known:
@@ -486,7 +484,7 @@ class Paxos:
         if following is not None and following.ballot == message.ballot == self._acceptor.promised:
             self._prepare(transfer=True)
 
-    # --- from role to role --------------------------------------------------------------------------------------------
+    # --- changes of role ----------------------------------------------------------------------------------------------
 
     def _leave_role(self) -> None:
         self.calm_until_ms = 0
@@ -532,7 +530,7 @@ class Paxos:
         self._send_promised(self._others(), Prepare(ballot, self._log.chosen + 1, transfer))
 
     def _advance(self) -> None:
-        """Something arrived or reached the disk: whatever waited for it goes on."""
+        """A message has arrived or a sync has ended: continue whatever waited for it."""
         candidacy = self._candidacy
         if self._leadership is not None:
             self._count(self._leadership)
@@ -551,7 +549,7 @@ class Paxos:
             self._become_leader(candidacy)
 
     def _lags(self, candidacy: Candidacy) -> bool:
-        """Whether a voter knows more to be chosen than we do; then we are fetching it."""
+        """Whether a voter's floor is above ours. If so, fetches the difference."""
         behind = candidacy.behind()
         if behind is None or behind[1] <= self._log.chosen:
             return False
@@ -569,14 +567,14 @@ class Paxos:
         for entry in recovered:
             slot = leadership.propose(entry.kind, entry.value)
             if entry.kind == EntryKind.CONFIGURATION and self._changes_epoch(entry):
-                leadership.barrier = slot  # it is the last slot of its epoch: another quorum rules beyond it
+                leadership.barrier = slot  # the last slot of its epoch: later ones need another quorum
                 break
         if not leadership.barrier:
             leadership.leads_slot = leadership.propose(int(EntryKind.LEADS), encode_ballot(leadership.ballot))
         self._beat_ms = self._now_ms
 
     def _transfer(self) -> None:
-        """Hand over as soon as somebody has everything, or when waiting for that takes too long."""
+        """Hand over as soon as the successor has every entry, or when waiting for that takes too long."""
         leadership = self._leadership
         assert leadership is not None
         target = self._successor
@@ -594,7 +592,7 @@ class Paxos:
     # --- the floor ----------------------------------------------------------------------------------------------------
 
     def _raise_floor(self) -> None:
-        """What is known to be chosen, and is on our disk, is handed out. (A leader hands out by its count alone.)"""
+        """Deliver what is known to be chosen and is on our disk. A leader delivers only by counting acceptors."""
         if self._leadership is not None:
             return
         following, log = self._following, self._log
@@ -610,7 +608,7 @@ class Paxos:
             following.join()
 
     def _deliver(self, upto: int) -> None:
-        """The floor rises to `upto`: each entry is handed out, once, and obeyed if it concerns consensus itself."""
+        """Raise the floor to `upto`: hand out each entry once, and act on LEADS and CONFIGURATION entries."""
         entries = self._log.choose(upto)
         self._output.chosen += entries
         self._known = max(self._known, upto)
@@ -627,10 +625,9 @@ class Paxos:
             self._enter_epoch()
 
     def _set_configuration(self, configuration: Configuration) -> None:
-        """These are the members from now on."""
         self.configuration = configuration
         self.calm_until_ms = 0
-        # Looked up once: each message and each turn asks.
+        # Cached: it is read for each message and each turn.
         self._is_member = self.replica in configuration.ids
 
     def _changes_epoch(self, entry: Entry) -> bool:
@@ -667,12 +664,12 @@ class Paxos:
         last = message.first + len(message.values) - 1
         if self._leadership is not None or message.first > self._known + 1 or last <= self._known:
             return
-        # These slots will count as accepted, which only a ballot above that of their choosing may hear.
+        # These slots will count as accepted, which must not be reported to a ballot below that of their choosing.
         self._promise_at_least(message.promised)
         ballot = self._acceptor.promised
         for slot in range(self._known + 1, last + 1):
             index = slot - message.first
-            # As if accepted at our promise: whoever proposes under that ballot proposes just this value here.
+            # As if accepted at our promise: the proposer of that ballot can only propose this same value here.
             self._acceptor.write(Entry(slot, ballot, message.kinds[index], message.values[index]))
         self._known = last
         if not self._is_member:
@@ -702,7 +699,7 @@ class Paxos:
         self._send_promised([source], Refuse(self._acceptor.promised, self._log.chosen))
 
     def _send_promised(self, members: Sequence[int], message: PeerMessage) -> None:
-        """To be sent as soon as our promise is on disk, which it nearly always is."""
+        """Send as soon as our promise is on disk, which it nearly always is already."""
         durable = self._acceptor.promised_durably == self._acceptor.promised
         queue = self._output.send_now if durable else self._output.send_after_sync
         queue += [(member, message) for member in members]
@@ -716,7 +713,7 @@ class Paxos:
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
-        """It is now `now_ms`. At any time, any number of times; before step(), and no later than `wake_ms`."""
+        """Advance the clock. May be called at any time; must be called before `step`, and no later than `wake_ms`."""
         if now_ms <= self._now_ms:
             return
         late_ms = now_ms - self.wake_ms
@@ -742,11 +739,11 @@ class Paxos:
         return 0 if is_busy else self._election.calm_until_ms
 
     def set_time(self, now_ms: int) -> None:
-        """It is now `now_ms`, before `calm_until_ms`: what `tick` would do."""
+        """A cheap `tick`, for a time before `calm_until_ms`."""
         self._now_ms = now_ms
 
     def _allow_for_pause(self, late_ms: int) -> None:
-        """We were stopped, not the others: what they said meanwhile lies unread, so nobody is late yet."""
+        """We were paused, not the others: their messages are still unread, so nobody has timed out yet."""
         self._acceptor.paused(late_ms)
         self._deadline_ms += late_ms
         self._election.paused(late_ms, self._now_ms + 2 * self._timing.heartbeat_ms)
@@ -800,9 +797,9 @@ class Paxos:
             self._output.send_now.append((source, Fetch(self._known + 1)))
 
     def _tick_learner(self) -> None:
-        """Nobody sends to a learner of itself: it asks, the leader if it knows one, else one member after the other.
+        """Nobody sends to a learner unasked, so it polls: the leader if it knows one, else the members in turn.
 
-        (And the guides: all members of the configuration that it has come to may be long gone.)
+        It polls the guides too, since all members of the configuration that it has reached may be long gone.
         """
         if self._now_ms < self._beat_ms:
             return

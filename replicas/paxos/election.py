@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who leads as far as this replica has heard, how long ago, and when its own patience ends. Time is handed in."""
+"""The election timer: which leader was heard, how long ago, and when this replica starts an election."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replicas.paxos.consensus import Timing
 
 
 class Election:
-    """The clock side of elections; the votes are in candidate.py."""
+    """The timing of elections; the votes are in candidate.py."""
 
     __slots__ = ("_heard_ms", "_luck", "_timeout_ms", "_timing", "deadline_ms", "leader")
 
@@ -27,13 +27,13 @@ class Election:
         return self._timing.election_ms + int(self._timing.election_ms * self._luck())
 
     def heard(self, leader: int, now_ms: int) -> None:
-        """`leader` said that it leads, and nothing that we promised contradicts it."""
+        """An Accept of `leader` has arrived, and no promise of ours contradicts it."""
         self.leader = leader
         self._heard_ms = now_ms
         self.deadline_ms = now_ms + self._timeout_ms
 
     def wait(self, now_ms: int) -> None:
-        """Nobody leads for now, and somebody may be about to: be patient once more, for another span."""
+        """There is no leader, but there may soon be one: restart the timer with a new timeout."""
         self.leader = None
         self._timeout_ms = self.draw_timeout_ms()
         self.deadline_ms = now_ms + self._timeout_ms
@@ -44,10 +44,10 @@ class Election:
 
     @property
     def calm_until_ms(self) -> int:
-        """Before that time neither the leader nor this replica's patience changes by itself."""
+        """Before this time neither does the leader time out, nor an election start."""
         return min(self.deadline_ms, self._heard_ms + self._timing.election_ms)
 
     def paused(self, late_ms: int, deadline_ms: int) -> None:
-        """A stop of the process for so long: nobody is late before it has read what lies unread."""
+        """The process was paused for so long: nobody times out before the unread messages have been read."""
         self._heard_ms += late_ms
         self.deadline_ms = max(self.deadline_ms, deadline_ms)

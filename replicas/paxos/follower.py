@@ -11,7 +11,7 @@ from replicas.paxos.values import Ballot, Entry
 
 
 class Following:
-    """Our part under `ballot`, whose leader proposes from `base` on.
+    """Our part under `ballot`, whose leader proposes from slot `base` on.
 
     `received` is None while our floor is below base - 1: an old suffix of ours may hold values that were never chosen,
     and neither an acknowledgement nor a commit may cover it. Those slots are fetched as chosen first.
@@ -45,7 +45,7 @@ class Following:
         return slot
 
     def accept(self, message: Accept) -> None:
-        """Take what continues what we have. Nothing is ever cut off because a message is old or short."""
+        """Accept the entries that continue our log. An old or short message never truncates it."""
         acceptor, received = self._acceptor, self.received
         assert received is not None
         if received < acceptor.log.chosen:
@@ -53,7 +53,7 @@ class Following:
         ballot, _, first, kinds, values, _, _, _ = message
         known = received + 1 - first  # how many of them we have already
         if known < 0:
-            return  # something before them got lost; our answer to the next heartbeat tells
+            return  # earlier entries were lost; our answer to the next heartbeat shows the leader that
         if known:
             self._check_known(message, min(known, len(values)))
         if known < len(values):
@@ -75,14 +75,12 @@ class Following:
         return min(self.received, self._acceptor.durable)
 
     def held(self) -> int:
-        """What this leader has said to be chosen, as far as we hold it at its ballot."""
+        """The leader's commit, as far as we hold those slots at its ballot."""
         received = self.received or 0
         return min(received, self.commit)
 
     def answers(self) -> tuple[Accepted | None, Accepted | None]:
-        """(the answer to a heartbeat, which waits for no disk; the acknowledgement, true once all that was taken is
-        synced).
-        """
+        """The answer to a heartbeat, which waits for no disk; and the acknowledgement, to be sent after the sync."""
         now = after = None
         received = self.upto if self.received is None else self.received
         if self.ack_due and self.received is not None:

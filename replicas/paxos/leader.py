@@ -41,7 +41,7 @@ class Follower:
         self.beat = 0  # highest heartbeat answered
         self.heard_ms = now_ms
         self.mark: tuple[int, int] | None = None  # (heartbeat, `sent` when it left): its answer shows what got lost
-        self.told = 0  # the commit that it was told last
+        self.told = 0  # the last commit that was sent to it
         self.wants = 0  # it waits for this slot to be chosen
 
 
@@ -59,13 +59,13 @@ class Leadership:
         self.last = acceptor.log.chosen
         self.followers = {member: Follower(self.base, now_ms) for member in configuration.ids if member != replica}
         self.acked = 0  # the highest slot that any follower has on its disk
-        self.leads_slot = 0  # where LEADS stands, once proposed
+        self.leads_slot = 0  # the slot of its LEADS, once proposed
         self.barrier = 0  # an unchosen configuration entry: nothing may be proposed beyond it
         self.heartbeat = 0
         self._beat_due = False
         self.sure_until_ms = 0
         self.due = False
-        """Whether flush() may have something to send. It is called on each turn, and mostly has nothing."""
+        """Whether `flush` may have something to send. In most turns it has nothing."""
         self._window: deque[int] = deque()  # sizes of the last proposals, up to `last`
         self._window_bytes = 0
 
@@ -77,7 +77,7 @@ class Leadership:
         return self.last
 
     def propose_commands(self, values: deque[bytes]) -> int | None:
-        """The same of as many as there is room for, which are taken out. The last one's slot, if there was one."""
+        """Proposes and removes as many commands as the window has room for. Returns the last one's slot, if any."""
         entries = []
         while values and self.has_room(values[0]):
             entries.append(self._next_entry(COMMAND, values.popleft()))
@@ -96,7 +96,7 @@ class Leadership:
         return Entry(self.last, self.ballot, kind, value)
 
     def has_room(self, value: bytes) -> bool:
-        """Whether one more proposal may be under way. What our own disk has not written counts as under way."""
+        """Whether the window has room for this value. Entries stay in it until they are chosen and on our own disk."""
         window, room = self._window, WINDOW_BYTES - ENTRY_OVERHEAD_BYTES - len(value)
         if len(window) < WINDOW_ENTRIES and self._window_bytes <= room:
             return True
@@ -108,12 +108,12 @@ class Leadership:
     # --- counting
 
     def accepted(self, source: int, message: Accepted, now_ms: int) -> None:
-        """A follower at our ballot says how far it is."""
+        """A follower at our ballot reports its progress."""
         follower = self.followers.get(source)
         if follower is None:
             return
         _, upto, received, heartbeat = message
-        if heartbeat:  # an acknowledgement may come where nothing else does
+        if heartbeat:  # acknowledgements may arrive when nothing else does, so only these count
             follower.heard_ms = now_ms
             follower.beat = max(follower.beat, heartbeat)
         if upto < self.base - 1:
@@ -129,13 +129,13 @@ class Leadership:
         pages = follower.pages
         while pages and pages[0] <= follower.acked:
             pages.popleft()
-        if received > follower.sent:  # from an earlier life of this connection, or chosen before
+        if received > follower.sent:  # sent over an earlier connection, or chosen before
             follower.sent = min(received, last)
         if heartbeat and follower.mark is not None and heartbeat >= follower.mark[0]:
             lost = follower.mark[1] > received
             follower.mark = None
             if lost:
-                # Even below what it has acknowledged: its disk may have come back from a crash in doubt of that.
+                # Even below what it has acknowledged: after a crash those slots may be doubtful on its disk.
                 self._send_again_from(follower, received)
         if follower.sent < last:
             self.due = True  # there may be room for another page
@@ -158,12 +158,12 @@ class Leadership:
         return min(self.last, reached)
 
     def confirmed(self) -> int:
-        """The last heartbeat that a quorum has answered. No disk is asked."""
+        """The last heartbeat that a quorum has answered, whatever their disks have."""
         return self._quorum_of(self.heartbeat, [follower.beat for follower in self.followers.values()])
 
     def has_quorum(self, now_ms: int, span_ms: int) -> bool:
-        """Whether a quorum was heard within the span. What was counted once holds for a while, since nobody is heard
-        less than before, and is not counted again at each tick.
+        """Whether a quorum was heard within the span. The times of hearing only grow, so the result holds until
+        `sure_until_ms`, and is not computed at each tick.
         """
         if now_ms >= self.sure_until_ms:
             heard_ms = self._quorum_of(now_ms, [follower.heard_ms for follower in self.followers.values()])
@@ -171,12 +171,12 @@ class Leadership:
         return now_ms < self.sure_until_ms
 
     def paused(self, late_ms: int) -> None:
-        """See Election.paused."""
+        """See `Election.paused`."""
         for follower in self.followers.values():
             follower.heard_ms += late_ms
 
     def most_advanced(self, now_ms: int, span_ms: int) -> int | None:
-        """The member that would need least to lead: of those heard lately the one with the most entries."""
+        """Of the followers heard within the span, the one with the most entries."""
         live = [member for member, follower in self.followers.items() if now_ms - follower.heard_ms < span_ms]
         return max(live, key=lambda member: self.followers[member].acked, default=None)
 
@@ -195,37 +195,35 @@ class Leadership:
         return [member for member, follower in self.followers.items() if now_ms - follower.heard_ms >= span_ms]
 
     def behind(self) -> dict[int, int]:
-        """How many chosen entries are not known to be on each follower's disk: of those of this leadership at least."""
+        """How many chosen entries are not known to be on each follower's disk. Those below `base` are not counted."""
         chosen, before = self._log.chosen, self.base - 1
         return {member: max(chosen - max(follower.acked, before), 0) for member, follower in self.followers.items()}
 
     # --- sending
 
     def inform(self, replica: int) -> None:
-        """That follower is to be told as soon as all that was proposed is chosen."""
+        """Send that follower the commit as soon as everything proposed so far is chosen."""
         follower = self.followers.get(replica)
         if follower is not None:
             follower.wants = self.last
             self.due = True
 
     def beat(self) -> int:
-        """The next flush carries a new heartbeat to everybody: its number."""
+        """Makes the next `flush` send a new heartbeat to everybody. Returns its number."""
         if not self._beat_due:
             self._beat_due = self.due = True
             self.heartbeat += 1
         return self.heartbeat
 
     def flush(self, send: list[tuple[int, PeerMessage]]) -> None:
-        """Adds what has to be sent. Followers that are equally far get the very same message, which the shell encodes
-        once.
-        """
+        """Appends what is to be sent. Followers at the same slot get one object, which the shell encodes once."""
         heartbeat = self.heartbeat if self._beat_due else 0
         self._beat_due = self.due = False
         log, last = self._log, self.last
         made_for = None
         for member, follower in self.followers.items():
             sent = follower.sent
-            # What is before the log's first slot, only our snapshot has.
+            # Slots before the log's first are only in our snapshot.
             takes = log.first - 1 <= sent < last and not follower.catching_up and len(follower.pages) < PAGES_IN_FLIGHT
             if not (takes or heartbeat or log.chosen >= follower.wants > follower.told):
                 if follower.wants > follower.told:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The contiguous log in memory: what stands in each kept slot, up to where it is chosen, and the hash chain over that.
+"""The contiguous log in memory: the entry of each kept slot, how far they are chosen, and their hash chain.
 
 Invariants: `first - 1 <= chosen <= last`; a chosen slot's kind and value never change; one value per (slot, ballot).
 The chain covers kinds and values, never ballots: replicas may have accepted one chosen value under different ballots.
@@ -17,9 +17,7 @@ _SPREAD = 0x9E3779B1  # makes (slot, kind) touch all bits of the chain
 
 
 def link(chain: int, entry: Entry) -> int:
-    """The chain after `entry`. For equal entries it is one-to-one in `chain`, so a difference, once there, never
-    heals.
-    """
+    """The chain after `entry`. For equal entries it is one-to-one in `chain`, so chains that differ stay different."""
     return crc32(entry.value, chain ^ (entry.slot * 4 + entry.kind) * _SPREAD & 0xFFFFFFFF)
 
 
@@ -40,7 +38,7 @@ class Log:
         self.put(*entries)
 
     def put(self, *entries: Entry) -> None:
-        """Each stands in its slot now, over whatever stood there, as long as nothing that must not change does."""
+        """Appends or overwrites each entry. Asserts the invariants above."""
         for entry in entries:
             if entry.slot == self.last + 1:
                 self._entries.append(entry)
@@ -59,7 +57,6 @@ class Log:
         self._entries[slot - self.first] = entry
 
     def get(self, slot: int) -> Entry:
-        """What stands in a kept slot."""
         assert self.first <= slot <= self.last
         return self._entries[slot - self.first]
 
@@ -70,7 +67,7 @@ class Log:
         return self._entries[start - self.first : stop - self.first + 1]
 
     def page(self, start: int, stop: int) -> list[Entry]:
-        """As much of `start` to `stop` as fits one message, and at least one entry of what there is."""
+        """As much of `start` to `stop` as fits into one message, but at least one entry if there is any."""
         entries = self.span(start, min(stop, start + PAGE_ENTRIES - 1))
         size = 0
         for index, entry in enumerate(entries):
@@ -80,7 +77,7 @@ class Log:
         return entries
 
     def choose(self, upto: int) -> list[Entry]:
-        """Slots up to `upto` are chosen: those that are so from now on."""
+        """Marks the slots up to `upto` as chosen. Returns the entries that were not chosen before."""
         assert self.chosen <= upto <= self.last
         before = self.first - 1
         entries = self._entries[self.chosen - before : upto - before]
@@ -106,9 +103,7 @@ class Log:
             self.first = slot + 1
 
     def restart(self, slot: int, chain: int) -> None:
-        """A snapshot from elsewhere holds everything up to `slot`. Whatever was accepted above it stays: it may be
-        chosen.
-        """
+        """A peer's snapshot holds everything up to `slot`. Entries accepted above it stay: they may be chosen."""
         assert slot > self.chosen
         self._entries = self.span(slot + 1, self.last) if slot < self.last else []
         self._chains = []

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What replicas say to each other to agree: one class a message, its docstring saying who sends it and when. Nothing
-else.
+"""The messages of Paxos, one class each. Its docstring says who sends it and when.
 
-That a message comes from the group's own member, in its present incarnation, is settled by the connection it comes on.
+The connection establishes that a message comes from a member of the group, in its present incarnation.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoteGranted(NamedTuple):
-    """Yes. `chosen` is the voter's floor: a candidate below it catches up before it stands."""
+    """Yes. `chosen` is the voter's floor: a candidate below it catches up before it prepares."""
 
     ballot: Ballot
     chosen: int
@@ -28,7 +27,7 @@ class PreVoteGranted(NamedTuple):
 class Prepare(NamedTuple):
     """Phase 1a, a candidate to all members. Sent again with a higher `from_slot` for each further page.
 
-    `transfer`: the leader itself asked for this, so it is heard beside a live leader.
+    `transfer`: the leader itself asked for this, so a live leader is no reason to refuse it.
     """
 
     ballot: Ballot
@@ -83,16 +82,14 @@ class Accepted(NamedTuple):
 
 
 class Refuse(NamedTuple):
-    """The answer to an Accept, Prepare or PreVote that will not be heard: `promised` is higher, or another leader is
-    live.
-    """
+    """Rejects an Accept, Prepare or PreVote: `promised` is higher, or another leader is live."""
 
     promised: Ballot
     chosen: int
 
 
 class Fetch(NamedTuple):
-    """Whoever lags, to whoever may know: send me the chosen entries from here on."""
+    """A replica that lags, to one that may be ahead: send me the chosen entries from this slot on."""
 
     from_slot: int
 
@@ -101,7 +98,7 @@ class Chosen(NamedTuple):
     """A page for `Fetch`: chosen entries from `first` on, as in Accept; `chosen` is the sender's floor.
 
     Every one of them was chosen under a ballot of at most `promised`. The receiver promises that ballot: it will count
-    these slots as accepted, which no leader with a lower ballot may hear.
+    these slots as accepted, which must not be reported to a leader with a lower ballot.
     """
 
     first: int
@@ -142,4 +139,4 @@ MESSAGES: Final[dict[int, type[PeerMessage]]] = {
     10: Truncated,
     11: TakeOver,
 }
-"""Tag on the wire -> class. Tags 1 to 19 are consensus', 20 to 29 are formation's; the glue's begin at 40."""
+"""Classes by their tags on the wire. Tags 1 to 19 are for consensus; the others are in replica/peer_messages.py."""

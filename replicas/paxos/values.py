@@ -14,9 +14,9 @@ class EntryKind(IntEnum):
     NOOP = 0
     """Fills a slot in which a new leader found nothing."""
     COMMAND = 1
-    """The machine's business; opaque here."""
+    """For the state machine; opaque here."""
     CONFIGURATION = 2
-    """An encoded Configuration: rules from the next slot on if it changes the epoch in force, else it is a no-op."""
+    """An encoded Configuration: in force from the next slot on if it has the next epoch, else a no-op."""
     LEADS = 3
     """An encoded Ballot: the leader's first own entry. Applying it makes that the ballot in force."""
 
@@ -37,9 +37,7 @@ NO_BALLOT: Final = Ballot(0, 0)
 
 
 class Entry(NamedTuple):
-    """What stands in one slot of the log. The ballot is the one under which it was accepted; only kind and value are
-    chosen.
-    """
+    """One slot of the log. The ballot is the one under which it was accepted; only kind and value are chosen."""
 
     slot: int
     ballot: Ballot
@@ -48,7 +46,7 @@ class Entry(NamedTuple):
 
 
 class Member(NamedTuple):
-    """One replica of a configuration. `incarnation` was minted when its directory was formatted: an empty disk is
+    """One replica of a configuration. `incarnation` was drawn when its directory was formatted: an empty disk is
     another replica.
     """
 
@@ -93,21 +91,19 @@ class Promised(NamedTuple):
 class ChosenTo(NamedTuple):
     """Every slot up to this one holds its chosen value in what was written before.
 
-    Never waited for: it only spares a restarted replica from learning again what it knew.
+    Nothing waits for its sync: it only saves a restarted replica from learning those slots again.
     """
 
     slot: int
 
 
 Record: TypeAlias = Promised | Entry | ChosenTo
-"""An entry stands in its slot, over whatever stood there."""
+"""An entry replaces whatever its slot held before."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Durable:
-    """What the storage found when it opened: the state that a replica starts from. The defaults are those of a new
-    one.
-    """
+    """The state that a replica starts from, as storage has recovered it. The defaults are those of a new replica."""
 
     promised: Ballot = NO_BALLOT
     entries: tuple[Entry, ...] = ()
@@ -122,8 +118,8 @@ class Durable:
     doubtful: frozenset[int] = frozenset()
     """Slots whose last record was written and may have been acknowledged, but cannot be read any more.
 
-    Where such a slot lies within `entries`, an older record of it or `Entry(slot, NO_BALLOT, EntryKind.NOOP, b"")`
-    keeps its place.
+    Where such a slot lies within `entries`, an older record of it or `Entry(slot, NO_BALLOT, EntryKind.NOOP, b"")` is
+    its placeholder.
     """
 
 

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients' confirmations that a reply has arrived: batched here, so that each needs no log entry.
+"""Batches clients' acknowledgements that a reply has arrived, so that each needs no log entry of its own.
 
-Such a word follows every item that a client takes out of a queue, and nearly always the client's next call is there
-before the moment is over and says the same, by using the call slot again. What is left goes into the log session by
-session, and all at one time. Nothing is held beyond a word that needs it: the end of the connection (the client may
-have ended behind its last item), its Close, its keepalive. And whoever is interrupted just behind that word takes it
-back.
+A client acknowledges every item that it takes from a queue. Nearly always its next call follows within the delay, and
+implies the acknowledgement by reusing the call slot. The rest goes into the log together, one entry a session. A
+session's acknowledgements are logged at once when its connection ends (the client may have exited after its last item),
+and before its Close or keepalive. A `Withdraw` cancels the acknowledgement of its call slot.
 
-All may be lost here at any moment: until a keepalive has come behind it, a client says it again on its next connection.
+All of this may be lost at any time: until a keepalive has followed, a client repeats it on its next connection.
 """
 
 from __future__ import annotations
@@ -21,44 +20,43 @@ from replicas.machine.core import Machine
 __all__ = ["HOLD_MS", "Acknowledgements"]
 
 HOLD_MS: Final = 250
-"""How long such a word is held at least, and twice that at most: many jobs are done by then."""
+"""An acknowledgement is held for one to two times this long; many jobs are done by then."""
 
 _Held = dict[int, dict[int, int]]
 
 
 class Acknowledgements:
-    """By session, the call slots whose answer has arrived, and its number."""
+    """By session and call slot, the number of the call whose reply has arrived."""
 
     def __init__(self, now_ms: int) -> None:
         self._newer: _Held = {}
         self._older: _Held = {}
-        """What had been said when it was looked last."""
+        """Those that had come before the last `due`."""
         self._due_ms = now_ms + HOLD_MS
 
-    def said(self, word: Acknowledge) -> None:
-        """By the client of that session."""
-        call_slots = self._newer.setdefault(word.session, {})
-        if len(call_slots) + len(word.answers) <= LANES_PER_SESSION_MAX:  # no client of ours has more
-            call_slots.update(word.answers)
+    def said(self, message: Acknowledge) -> None:
+        call_slots = self._newer.setdefault(message.session, {})
+        if len(call_slots) + len(message.answers) <= LANES_PER_SESSION_MAX:  # no client of ours has more
+            call_slots.update(message.answers)
 
-    def taken_back(self, word: Withdraw) -> None:
-        """The caller of that call slot was interrupted before it could use what had arrived."""
+    def taken_back(self, message: Withdraw) -> None:
+        """The caller on that call slot was interrupted before it could use the reply."""
         for held in (self._newer, self._older):
-            held.get(word.session, {}).pop(word.call_slot, None)
+            held.get(message.session, {}).pop(message.call_slot, None)
 
     def of(self, session: int, machine: Machine) -> list[Acknowledge]:
-        """What there is to say for that session now, as a list of at most one."""
+        """Removes that session's acknowledgements. Returns the command to log for them, if one is needed."""
         call_slots = self._older.pop(session, {}) | self._newer.pop(session, {})
         answers = machine.unacknowledged(session, call_slots)
         return [Acknowledge(session, answers)] if answers else []
 
     def due(self, now_ms: int, machine: Machine) -> list[Acknowledge]:
-        """What was held for long enough."""
+        """The commands for those that were held long enough."""
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + HOLD_MS
         early, self._older, self._newer = self._older, self._newer, {}
-        words = [
+        commands = [
             Acknowledge(session, machine.unacknowledged(session, call_slots)) for session, call_slots in early.items()
         ]
-        return [word for word in words if word.answers]
+        return [message for message in commands if message.answers]

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a newcomer is told when it is admitted, and keeps in its directory: its id, how the group began, whom to ask.
+"""What a newcomer receives on admission and stores in its directory: its id, the first configuration, and seeds.
 
-It learns the log from the first slot (or a snapshot) on, so it begins with the configuration that the group was formed
-with, and finds every later one in its place in the log. The members of that first one may be long gone: so it also
-keeps where the present ones are.
+It learns the log from the first slot (or a snapshot) on, so it starts with the configuration that the group was formed
+with, and finds every later one in the log. The first members may be long gone, so it also stores the addresses of the
+present ones.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from replicas.paxos.values import Configuration, decode_configuration, encode_co
 __all__ = ["Admission"]
 
 _MARK: Final = b"\x80"
-"""Tells these bytes from those of a replica that took part in forming its group, which begin with a `Phase`."""
+"""Distinguishes these bytes from those of a founding member, which begin with a `Phase`."""
 
 
 class Admission(NamedTuple):
-    """One newcomer's."""
+    """A replica's place in its group."""
 
     replica: int
     genesis: Configuration
@@ -29,7 +29,7 @@ class Admission(NamedTuple):
     """(id, address) of those who were members when it was admitted."""
 
     def encode(self) -> bytes:
-        """For the directory, and for the way there."""
+        """For the directory's identity, and for the wire."""
         return _MARK + pack((self.replica, encode_configuration(self.genesis), self.seeds))
 
     @classmethod
@@ -42,7 +42,7 @@ class Admission(NamedTuple):
 
     @classmethod
     def of(cls, formation: bytes, incarnation: bytes) -> Admission:
-        """What a directory's identity comes to, also where its replica took part in forming the group."""
+        """From a directory's identity, whether its replica was admitted or is a founding member."""
         admission = cls.decode(formation)
         if admission is not None:
             return admission

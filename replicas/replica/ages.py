@@ -2,8 +2,8 @@
 """How long each hold and wait has lasted, for display: by this replica's clock, as the state has none.
 
 Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
-only grow; so it is enough to look once a second how far they have come. What was granted between two looks is as old as
-one of them. Where that says little, since this replica was not there or heard nobody, the answer says "at least".
+only grow; so it is enough to sample them once a second. The samples before and after a grant bound its age. Where they
+are far apart, because this replica was down or had no leader, the answer says "at least".
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from typing import Any, Final, NamedTuple
 __all__ = ["Age", "Ages"]
 
 LOOK_MS: Final = 1000
-"""From one look to the next."""
+"""The interval between two samples."""
 
 SAMPLES_MAX: Final = 2000
-"""So many are kept before the old ones are thinned out: two years' need 1600."""
+"""Beyond this many, old samples are thinned out. Two years need 1600."""
 
 PARTS: Final = 100
-"""What is kept of old looks tells an age to so many parts of it."""
+"""After thinning, an age is still exact to one part in so many."""
 
 
 class Age(NamedTuple):
-    """How old something is: at least so much, and at most (None: nobody knows)."""
+    """The bounds of an age. `most_ms` is None if unknown."""
 
     least_ms: int
     most_ms: int | None
 
     def told(self) -> dict[str, Any]:
-        """As an answer to a person has it."""
+        """As fields of an answer to a query."""
         vague = self.most_ms is None or self.most_ms - self.least_ms > max(2 * LOOK_MS, self.most_ms // 10)
         return {"for_s": self.least_ms / 1000, **({"or_longer": True} if vague else {})}
 
@@ -45,19 +45,19 @@ class _Sample(NamedTuple):
 
 
 class Ages:
-    """One replica's looks at its state, in memory only."""
+    """One replica's samples of its state, in memory only."""
 
     def __init__(self) -> None:
         self._samples: list[_Sample] = []
         self._told = 0
         self.due_ms = 0
-        """When to look next."""
+        """When the next sample is due."""
 
     def look(self, slot: int, fence: int, told: int, now_ms: int) -> None:
-        """The state has come so far, and others are at `told`. To be called when it is due and there is a leader.
+        """Takes a sample; `told` is the others' floor. To be called when it is due and there is a leader.
 
-        Whoever has not applied what others had at the last look, or has missed that one, is catching up: what it
-        applies now is older.
+        A replica that has not reached the floor reported at the last sample, or has missed that sample, is catching up:
+        what it applies now happened earlier, so it takes none.
         """
         told, self._told = self._told, told
         late_ms, self.due_ms = now_ms - self.due_ms, now_ms + LOOK_MS
@@ -79,7 +79,7 @@ class Ages:
         return self._age(bisect_left(self._samples, fence, key=lambda look: look.fence), now_ms)
 
     def _age(self, at: int, now_ms: int) -> Age:
-        """Of what came between the look before this one, and this one."""
+        """Of what happened between sample `at` and the one before."""
         least = now_ms - self._samples[at].first_ms if at < len(self._samples) else 0
         return Age(least, now_ms - self._samples[at - 1].last_ms if at else None)
 

@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether this replica's state is still that of the others: what each finds in one slot is compared, and a majority
-decides.
+"""Detects a replica whose state has diverged: digests of the state at one slot are compared, and a majority decides.
 
-All replicas apply the same log, so their states are equal, unless memory goes bad or code of ours is not
-deterministic. From time to time the leader puts an `Audit` into the log; every replica sends the digests of the parts
-that it names, as they are in that slot, to all others. A replica that a majority of the members is against takes no
-further part. Where there is no majority nobody can say who is wrong, and that is said.
+All replicas apply the same log, so their states are equal unless memory is corrupted or our code is not deterministic.
+From time to time the leader logs an `Audit`. Every replica digests the parts that it names, as they are at that slot,
+and sends this *account* to all others. A replica that differs from a majority of the members takes no further part.
+Without a majority nobody can tell which is wrong, and that is logged.
 
-An object that is in use may have made its replica say something wrong before its turn came: then the digest of all
-answers differs, and its caller's session, and nothing is known of the object. That replica serves nobody from then on,
-and the leader goes round the whole state in large pieces, so that the object is named before the replica ends.
+A corrupt object that is in use may cause a wrong answer before it is audited. Then only the digest of all answers and
+the caller's session differ. That replica stops serving, and the leader *hunts*: it audits the whole state in large
+pieces, so that the object is named before the replica exits.
 """
 
 from __future__ import annotations
@@ -31,35 +30,36 @@ AUDIT_MS: Final = 10_000
 """How long after an audit the next one is due, if anything was applied since."""
 
 AUDIT_ENTRIES: Final = 4096
-"""After so many entries it is due sooner: a leader that is busy compares the more. A piece costs about a
-millisecond, so that is a quarter of a microsecond an entry."""
+"""After so many entries it is due sooner: a busy leader compares more often. A piece costs about a millisecond, so that
+is a quarter of a microsecond an entry.
+"""
 
 SLICE_BYTES: Final = 64 * 1024
 """How much of the images is digested in one turn of the loop: well under a millisecond."""
 
 OPEN_MAX: Final = 4
-"""Audits that wait for their digests. One that is applied beyond them (as a restart reads its log) is left out."""
+"""The most audits that wait for their digests. Further ones, as when a restart replays its log, are skipped."""
 
 KEPT: Final = 8
-"""The newest slots of which accounts are kept: for a replica that is a little behind, or ahead."""
+"""Accounts are kept for so many of the newest audits, for replicas that are a little behind or ahead."""
 
 PATIENCE_MS: Final = 5_000
-"""After so long those who have not told their account are not waited for any more."""
+"""How long missing accounts are waited for."""
 
 LEAVE_MS: Final = 500
-"""How long one that is wrong stays, while its clients go elsewhere and another leads."""
+"""How long a diverged replica stays up, while its clients move and another takes the lead."""
 
 HUNT_MS: Final = 30_000
-"""How long one that is known to be wrong waits for the object to be found; seconds suffice for 100,000."""
+"""How long a diverged replica waits for the object to be found; seconds suffice for 100,000."""
 
 HUNT_STEP_MS: Final = 100
-"""Between two audits meanwhile."""
+"""The interval between two audits of a hunt."""
 
 ACCOUNTS_MS: Final = 1_000
-"""Once everything was looked at, the accounts of the others are waited for so long."""
+"""Once every object was audited, the others' accounts are waited for so long."""
 
 HUNT_PIECE: Final = 8 * PIECE
-"""What one of them looks at: less than ten milliseconds' work."""
+"""What one audit of a hunt covers: less than ten milliseconds' work."""
 
 NAMED_MAX: Final = 3
 """So many parts are named in one sentence."""
@@ -69,7 +69,7 @@ class Findings(NamedTuple):
     """What a comparison shows."""
 
     wrong: dict[int, list[int]]
-    """By replica, the parts in which a majority of the members is against it."""
+    """By replica, the parts in which it differs from a majority of the members."""
     undecided: list[int]
     """Parts that differ and have no majority."""
 
@@ -105,13 +105,13 @@ class _Slot:
 
     def __init__(self) -> None:
         self.accounts: dict[int, bytes | None] = {}
-        """By replica; None of one that writes them differently."""
+        """By replica; None for an account of another `FORM`."""
         self.inventory: AuditDigester | None = None
         self.due_ms = 0
 
 
 class Auditor:
-    """One replica's part in it.
+    """One replica's audits.
 
     Args:
         paxos: knows who is a member, and who leads.
@@ -121,11 +121,11 @@ class Auditor:
 
     def __init__(self, paxos: Consensus, audit_ms: int, now_ms: int) -> None:
         self.doubted = False
-        """Whether this replica is known to be wrong: it must serve nobody."""
-        self._pending_verdict = ""  # what is to be said of it at the end
+        """Whether this replica's state is known to be wrong: it must serve nobody."""
+        self._pending_verdict = ""  # the verdict from `_end_ms` on
         self._is_found = False  # whether that names an object
         self._end_ms = 0
-        self._unseen: dict[int, None] | None = None  # objects that nobody has compared since
+        self._unseen: dict[int, None] | None = None  # objects not audited since it is doubted
         self._hunt_until_ms = 0
         self.busy = False
         """Whether `work` may have anything to do."""
@@ -139,9 +139,9 @@ class Auditor:
         self._last = 0  # the slot of the newest audit
         self._open: deque[AuditDigester] = deque()
         self._slots: dict[int, _Slot] = {}
-        self._reported: set[int] = set()  # replicas that the log was told of
-        self._hunted: set[int] = set()  # those that were known to be wrong before it was known where
-        self._reported_parts: set[tuple[int, ...]] = set()  # parts likewise
+        self._reported: set[int] = set()  # replicas that a notice has named
+        self._hunted: set[int] = set()  # replicas that a hunt was started for
+        self._reported_parts: set[tuple[int, ...]] = set()  # undecided parts that a notice has named
 
     # --- as the leader
 
@@ -158,11 +158,11 @@ class Auditor:
         return [] if alone else [codec.encode(self._round.next(machine, HUNT_PIECE if hunts else PIECE))]
 
     def start_leading(self, now_ms: int) -> None:
-        """It leads from now on: what an earlier leader has left to look at, nobody knows."""
+        """Starts a new round: how far the previous leader had come is unknown."""
         self._round = AuditCursor()
         self._next_ms = now_ms if now_ms < self._hunt_until_ms else now_ms + self._audit_ms
 
-    # --- as one of all
+    # --- on every replica
 
     def begin(self, machine: Machine, audit: Audit) -> None:
         """The machine has just applied this."""
@@ -174,7 +174,7 @@ class Auditor:
             self.busy = True
 
     def _note_seen(self, machine: Machine, audit: Audit) -> None:
-        """What was looked at since this replica is in doubt: when that is everything, there is nothing to wait for."""
+        """Tracks the objects audited since this replica is doubted. When all were, the hunt can find no more."""
         unseen = machine.registry.numbers if self._unseen is None else self._unseen
         seen = frozenset(audit.objects)
         self._unseen = {number: None for number in unseen if number in machine.registry.numbers and number not in seen}
@@ -182,8 +182,8 @@ class Auditor:
             self._end_ms = min(self._end_ms, self._now_ms + ACCOUNTS_MS)
 
     def work(self, output: ReplicaOutput, others: Iterable[int]) -> None:
-        """A slice of the digests, if one is due; all others are told of them once they are there."""
-        output.verdict = self._verdict  # the account that shows it has left before, so the others know of it as well
+        """Digests a slice, if an audit is open. A finished account is sent to all others."""
+        output.verdict = self._verdict  # the account behind it has been sent, so the others know as well
         if self._open and self._open[0].step(SLICE_BYTES):
             inventory = self._open.popleft()
             account = Account(inventory.slot, FORM, inventory.parts)
@@ -197,14 +197,14 @@ class Auditor:
         self.busy = bool(self._open or self._verdict)
 
     def heard(self, source: int, account: Account) -> None:
-        """What a replica, perhaps this one, has found."""
+        """Records the account of a replica, which may be this one."""
         if account.slot in self._slots or len(self._slots) < KEPT or account.slot > min(self._slots):
             slot = self._slot(account.slot)
             slot.accounts[source] = account.parts if account.form == FORM else None
             self._judge(slot, final=False)
 
     def tick(self, now_ms: int) -> None:
-        """Time has passed: some are not waited for any more."""
+        """Gives the verdict when it is due, and judges audits whose missing accounts are overdue."""
         self._now_ms = now_ms
         if self.doubted and now_ms >= self._end_ms:
             self._verdict, self.busy = self._pending_verdict, True
@@ -214,7 +214,7 @@ class Auditor:
                 self._judge(slot, final=True)
 
     def restart(self) -> None:
-        """The state was exchanged for a snapshot's."""
+        """The state was replaced by a snapshot's."""
         self._open.clear()
 
     def _slot(self, number: int) -> _Slot:
@@ -253,7 +253,7 @@ class Auditor:
         self.busy = True
 
     def _doubt_self(self, names: str, slot: int, *, is_found: bool) -> None:
-        """It is this one: it serves nobody from now on, and ends when that is arranged and it is known where."""
+        """Our state has diverged: stop serving, and exit once the object is found or the hunt times out."""
         if not self.doubted:
             self.doubted = True
             self._end_ms = self._now_ms + HUNT_MS
@@ -267,7 +267,7 @@ class Auditor:
 
 
 def _named(parts: list[int], inventory: AuditDigester) -> str:
-    # What has a name comes first: the head differs as a rule because something else does.
+    # Named parts come first: the head usually differs only because another part does.
     names = [inventory.name(part) for part in sorted(parts, key=lambda part: (part <= 0, part))]
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(names[:NAMED_MAX]) + more

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A leader's answers about the users' classes that the group knows. Like those about members, each request is "make it
-so", and is asked again until it is so.
+"""A leader's answers to requests that add, list or remove users' classes. As in member_requests.py, each request is
+idempotent, and is repeated until it is done.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VERSION_MAX: Final = 2**31
 
 
 class ClassRequests:
-    """See above.
+    """Answers from a leader's state.
 
     Args:
         submit: puts a command into the log.
@@ -46,7 +46,7 @@ class ClassRequests:
         """The answer to `objects.<something>`.
 
         Raises:
-            ProtocolError: nobody of ours asks like this.
+            ProtocolError: the question or its arguments are unknown.
 
         """
         match question.removeprefix(PREFIX), arguments:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The clients connected to this replica: which connection speaks for which session, and what was passed on for them.
+"""The clients connected to this replica: which connection is bound to which session, and their pending commands.
 
-Everything here is local to one replica and may be lost at any moment: a client that reconnects anywhere sends its calls
-again. What a client said is kept until apply has seen it, and is passed on again to every new leader; the key is the
-command's own bytes, so a copy of something still on its way costs nothing.
+All of it is local and may be lost at any time: a client that reconnects anywhere resends its calls. A command is kept
+until it is applied, and is forwarded again to every new leader. Its bytes are its key, so a duplicate of a pending
+command costs nothing.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ from dthreading.wire.messages import Call, Ended, ToClient
 __all__ = ["PENDING_PER_CONNECTION_MAX", "ClientTable", "Link", "Pending"]
 
 PENDING_PER_CONNECTION_MAX: Final = 100_000
-"""Commands of one client that apply has not seen yet. More than its call slots allow twice over: such a client is hung
-up."""
+"""The most unapplied commands of one client, over twice what its call slots allow. Beyond it, it is disconnected."""
 
 
 class Link:
@@ -30,16 +29,17 @@ class Link:
     def __init__(self) -> None:
         self.session: int | None = None
         self.nonce: bytes | None = None
-        """Of the Open that is on its way."""
+        """Of its pending Open."""
         self.close_at_end = False
         self.pending = 0
         self.forbidden: dict[int, tuple[str, str]] = {}
         """Handles of objects that its client may not use, and why (code, sentence): they were never attached."""
         self.repeats = True
-        """Until its first keepalive a client says again what it said on its last connection. None of that is refused
-        for taking too much: the first copy may be in the log, and what it was granted would be nobody's."""
+        """Until its first keepalive a client resends what it sent on its last connection. No quota refuses any of that:
+        the first copy may be in the log, and nobody would release what it was granted.
+        """
         self.unasked = LANES_PER_SESSION_MAX
-        """So many of its calls pass before `Quotas` is asked about one."""
+        """How many more of its calls pass before `Quotas` checks one."""
 
     def has_repeated(self) -> None:
         """A keepalive has come: what follows is new."""
@@ -49,21 +49,21 @@ class Link:
 
 
 Pending: TypeAlias = tuple[int | None, Call | None]
-"""A command on its way: its connection; and what its bytes say, if that is known, so that they are read only once."""
+"""A pending command's connection, and its decoded call if known, so that its bytes are decoded only once."""
 
 
 class ClientTable:
-    """The tables of one replica's clients. No decisions: `replica.Replica` takes those."""
+    """The tables of one replica's clients. `Replica` makes the decisions."""
 
     def __init__(self) -> None:
         self._links: defaultdict[int, Link] = defaultdict(Link)
         self._connection_of_session: dict[int, int] = {}
         self._connection_of_nonce: dict[bytes, int] = {}
         self.pending: dict[bytes, Pending] = {}
-        """Commands that apply has not seen, in the order they came: passed on again, each client's keep their order."""
+        """Unapplied commands in order of arrival, so that forwarding them again keeps each client's order."""
 
     def link(self, connection: int) -> Link:
-        """The connection's state, made on first sight."""
+        """The connection's state, created on first use."""
         return self._links[connection]
 
     def is_here(self, connection: int) -> bool:
@@ -93,30 +93,30 @@ class ClientTable:
         return self._links[connection].session if connection in self._links else None
 
     def address(
-        self, replies: Iterable[tuple[int, ToClient]], sender: int | None, words: list[tuple[int, ToClient]]
+        self, replies: Iterable[tuple[int, ToClient]], sender: int | None, out: list[tuple[int, ToClient]]
     ) -> None:
-        """Adds to `words` the replies, by session, whose clients are here, by connection. `sender` is where their
-        command came from, which hears of a session that is no more.
+        """Appends to `out` the replies whose clients are connected here, with the connection in place of the session.
+        An `Ended` goes to `sender`, the connection that the command came from.
         """
         for session, message in replies:
             if sender is not None and type(message) is Ended:
-                words.append((sender, message))
+                out.append((sender, message))
             elif session in self._connection_of_session:
-                words.append((self._connection_of_session[session], message))
+                out.append((self._connection_of_session[session], message))
 
     def opening(self, connection: int, nonce: bytes) -> None:
-        """An Open with this nonce came from the connection, which waits for no earlier one of its own any more."""
+        """An Open with this nonce has come on the connection, and replaces any earlier one there."""
         link = self.link(connection)
         self._forget_opening(link, connection)
         link.nonce = nonce
         self._connection_of_nonce[nonce] = connection
 
     def judged(self, nonce: bytes) -> int | None:
-        """Apply has judged an Open. Returns the connection that waits for it, if that is here."""
+        """An Open was applied. Returns the connection that waits for the result, if it is here."""
         return self._connection_of_nonce.pop(nonce, None)
 
     def bind(self, connection: int, session: int) -> int | None:
-        """From now on this connection speaks for the session. Returns the connection that did so before, if another."""
+        """Binds the session to this connection. Returns the connection that it was bound to before, if another."""
         link = self.link(connection)
         if link.session is not None and link.session != session:
             self._unbind(link.session, connection)
@@ -126,15 +126,13 @@ class ClientTable:
         return former if former != connection else None
 
     def ended(self, session: int) -> None:
-        """The session is no more: its connection is free for another."""
+        """The session has ended: its connection is free for another."""
         connection = self._connection_of_session.pop(session, None)
         if connection is not None and connection in self._links:
             self._links[connection].session = None
 
     def gone(self, connection: int) -> Link | None:
-        """The connection has ended. What it said stays pending: it was accepted, and its client may be waiting for
-        it.
-        """
+        """The connection has ended. Its commands stay pending: they were accepted, and the client may wait for them."""
         link = self._links.pop(connection, None)
         if link is None:
             return None
@@ -144,8 +142,8 @@ class ClientTable:
         return link
 
     def add(self, body: bytes, connection: int | None, call: Call | None = None) -> bool:
-        """Notes a command until it is applied. False when the same bytes are already on their way: they speak for this
-        connection from now on.
+        """Keeps a command until it is applied. False if the same bytes are pending already; they then belong to this
+        connection.
         """
         pending = self.pending
         known = pending.get(body)
@@ -157,12 +155,12 @@ class ClientTable:
         return known is None
 
     def call_in(self, body: bytes) -> Call | None:
-        """What these bytes say, if that is known here."""
+        """The decoded call of a pending command, if known."""
         _, call = self.pending.get(body, (None, None))
         return call
 
     def applied(self, body: bytes) -> Pending:
-        """Apply sees this pending command. What is known of it: without the connection, if that has ended."""
+        """Removes and returns a pending command that is being applied; without its connection, if that has ended."""
         pending = self.pending.pop(body)
         connection, call = pending
         if connection is None or connection not in self._links:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mark of a replica whose state was found to be wrong: kept in its directory, so that it is not started again.
+"""Marks the directory of a replica whose state was found to be wrong, so that it is not started again.
 
-It stands where the directory says what its replica is in its group, and holds what stood there before: one write, the
-old or the new at any moment, and a version that does not know it cannot take the directory for a sound one.
+The mark replaces the `formation` of the directory's identity, and holds the previous value. So it takes one atomic
+write, and a version that does not know the mark cannot mistake the directory for a sound one.
 """
 
 from __future__ import annotations
@@ -14,16 +14,14 @@ from dthreading.wire.codec import pack, unpack
 __all__ = ["CorruptionMark"]
 
 _MARK: Final = b"\x81"
-"""Tells these bytes from an admission's, and from those of a replica that took part in forming its group."""
+"""Distinguishes these bytes from an admission's, and from a founding member's."""
 
 
 class CorruptionMark(NamedTuple):
-    """One directory's."""
-
     sentence: str
     """What was found, for people."""
     formation: bytes
-    """What the directory said before."""
+    """The identity's previous value."""
 
     def encode(self) -> bytes:
         """For the directory."""

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a replica finds deadlocks, and whom it tells. Nothing of it is in the log, and no call pays for it.
+"""Finds deadlocks and reports them to clients. It uses no log entries, and costs calls nothing.
 
-Twice a second each replica looks for lines that stand still at what its own clients hold, and asks these what the
-holders wait for (`Probe`). It passes their answers on to the other members. So each has the whole wait-for graph
-(`machine/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
+Twice a second each replica scans for stalled wait queues on objects that its own clients hold, and asks those clients
+what the holders wait for (`Probe`). It forwards their answers to the other members. So each has the whole wait-for
+graph (`machine/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from replicas.replica.peer_messages import Blocked
 __all__ = ["DeadlockDetector"]
 
 LOOK_MS: Final = 500
-"""From the end of one look to the next."""
+"""From the end of one scan to the next."""
 
 FRESH_MS: Final = 3000
-"""For so long a client's answer counts, and what was found before the leader was lost: longer than an election."""
+"""How long a client's answer stays valid, and findings after the leader is lost: longer than an election."""
 
 SLICE: Final = 2000
-"""Steps of a look in one turn: some milliseconds."""
+"""Steps of a scan in one turn: a few milliseconds."""
 
 LISTED_MAX: Final = 20
 """So many deadlocks are shown, and so many threads of each."""
 
 BLOCKED_SINCE: Final = 3
-"""The machine version whose replicas all know the word `Blocked`."""
+"""The machine version whose replicas all know the message `Blocked`."""
 
 _ALL_RIGHTS: Final = Rights()
 
@@ -54,7 +54,7 @@ class _Found(NamedTuple):
 
 
 class DeadlockDetector:
-    """One replica's part.
+    """One replica's detector.
 
     Args:
         paxos: says who the members are, and whether this one is up to date.
@@ -70,7 +70,7 @@ class DeadlockDetector:
         self.count = 0
         """How many were found since this replica was started."""
         self.look: Iterator[None] | None = None
-        """The one that is under way."""
+        """The scan in progress."""
         self._machine: Machine | None = None
         self._output = ReplicaOutput()
         self._now_ms = self._due_ms = self._current_ms = self._chosen = 0
@@ -97,7 +97,7 @@ class DeadlockDetector:
             output.send_now += [(one, blocked) for one in self._paxos.configuration.ids if one != self._paxos.replica]
 
     def peer_said(self, blocked: Blocked) -> None:
-        """Another replica passes such an answer on."""
+        """Records such an answer, from this replica or another."""
         self._heard[blocked.said.session] = blocked, self._now_ms
 
     def tick(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:
@@ -107,7 +107,7 @@ class DeadlockDetector:
             self._machine, self.look, self._found, self._counted = machine, None, [], {}
         if self.look is None and now_ms >= self._due_ms:
             self._due_ms = now_ms + LOOK_MS
-            # In the state of one that is cut off, or behind, some still wait who have long gone on.
+            # The state of a replica that is cut off or behind has waiters that have long moved on.
             chosen, self._chosen = self._chosen, self._paxos.told
             if self._paxos.leader is not None and machine.applied >= chosen:
                 self._current_ms, self.look = now_ms, self._look(machine)
@@ -117,7 +117,7 @@ class DeadlockDetector:
             self.look, self._due_ms = None, now_ms + LOOK_MS
 
     def shown(self) -> list[ShownDeadlock]:
-        """Those that there are now, for an operator."""
+        """The present deadlocks, for an operator."""
         return [self._shown(one, _ALL_RIGHTS) for one in self._found[:LISTED_MAX] if one.graph.persists(one.nodes)]
 
     def _look(self, machine: Machine) -> Iterator[None]:
@@ -138,7 +138,7 @@ class DeadlockDetector:
     # --- asking
 
     def _standing_still(self, machine: Machine) -> Generator[None, None, list[Waiter]]:
-        """Who is first in a line as at the last look, where a client of ours holds something and waits itself."""
+        """Waiters first in their queue since the last scan, on objects held by a client of ours that also waits."""
         former, self._fronts = self._fronts, {}
         ours = map(machine.sessions.get, self._clients.sessions)
         for session in [one for one in ours if one is not None and one.holdings and one.waits]:
@@ -148,7 +148,7 @@ class DeadlockDetector:
         return [first for line, first in self._fronts.items() if former.get(line) is first]
 
     def _probe(self, machine: Machine, waiters: list[Waiter]) -> Iterator[None]:
-        """Asks our clients about those whom these wait for."""
+        """Asks our clients about the threads that block these waiters."""
         asked: dict[int, tuple[dict[int, None], list[Replicated]]] = {}
         lines: dict[WaitQueue, None] = {}
         for waiter in waiters:
@@ -163,7 +163,7 @@ class DeadlockDetector:
         for session, (threads, objects) in asked.items():
             known, connection = machine.sessions.get(session), self._clients.connection(session)
             yield
-            if known is None or connection is None or not is_marked(known.nonce):  # older ones do not know the word
+            if known is None or connection is None or not is_marked(known.nonce):  # old clients know no Probe
                 continue
             for waiter in tuple(known.waits.values()):
                 blockers = blockers_of(waiter)
@@ -176,7 +176,7 @@ class DeadlockDetector:
     # --- telling
 
     def _tell(self) -> Iterator[None]:
-        """Counts what is new, and says it once on each connection."""
+        """Counts new deadlocks, and reports each once on each connection."""
         told, self._told = self._told, {}
         self._counted = {waiter: None for waiter in self._counted if waiter.queue is not None}
         for found in self._found:
@@ -197,14 +197,14 @@ class DeadlockDetector:
                 raising = (
                     ((victim.call_slot, victim.number),) if victim is not None and victim.session == session else ()
                 )
-                word = Deadlocked(session, tuple(own), raising, "")
-                if (connection, word) not in told:
+                message = Deadlocked(session, tuple(own), raising, "")
+                if (connection, message) not in told:
                     if not found.graph.persists(found.nodes):
                         break
                     text = "\n".join(in_words(self._shown(found, self._rights.get(connection, _ALL_RIGHTS))))
-                    self._output.to_clients.append((connection, word._replace(text=text)))
-                    yield from [None] * (SLICE // 10)  # that was as much work
-                self._told[connection, word] = None
+                    self._output.to_clients.append((connection, message._replace(text=text)))
+                    yield from [None] * (SLICE // 10)  # formatting costs as much as so many steps
+                self._told[connection, message] = None
 
     def _shown(self, found: _Found, rights: Rights) -> ShownDeadlock:
         assert self._machine is not None

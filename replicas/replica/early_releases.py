@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Releases that a leader has answered early, and holds back so that they share the next command's sync.
 
-A release that the state would accept is answered as soon as it has its place in the leader's order. Whatever comes to
-this leader afterwards stands behind it, reads too, so whoever hears of it finds the lock free. If the leader is lost
-before the release is chosen, its client says it again to the next one.
+A release that the state would accept is answered as soon as the leader has ordered it. Whatever reaches this leader
+later is ordered after it, reads included, so anybody who learns of the release finds the lock free. If the leader fails
+before the release is chosen, the client resends it to the next one.
 
-An acquire that would only join a line is held back in the same way. It shares the sync of the release that it waits
-for, or of an earlier one, so a lock that many want changes hands with one sync and not two.
+An acquire that would only join a wait queue is held back in the same way. It shares the sync of the release that it
+waits for, or of an earlier one, so a contended lock changes hands with one sync instead of two.
 """
 
 from __future__ import annotations
@@ -23,36 +23,35 @@ HOLD_MS: Final = 2
 """How long a release waits for another command. A client that goes on to its next lock is back by then."""
 
 LATE_MS: Final = 20
-"""How long the log's answer to a release waits for another word to its client. A process that ends may wait as long."""
+"""How long the log's answer to a release waits for another message to its client. An exiting process may wait as long.
+"""
 
 EARLY_MAX: Final = 256
-"""With more commands of a client on their way, none is answered early: each takes a call slot, which replicas remember.
-"""
+"""With more pending commands of a client none is answered early: each takes a call slot, which replicas remember."""
 
 
 class EarlyReleases:
-    """Those that stand first among the leader's next proposals, and the acquires between them."""
+    """The held releases at the front of the leader's next proposals, and the acquires between them."""
 
     def __init__(self) -> None:
         self.held: list[Replicated | Call] = []
-        """The object of each release; an acquire as it is."""
+        """For a release its object; for an acquire its call."""
         self.last = b""
-        """The command that was answered early last."""
+        """The last command that was answered early."""
         self._until_ms = 0
 
     def hold(self, held: Replicated | Call, now_ms: int) -> None:
-        """One more."""
         if not self.held:
             self._until_ms = now_ms + HOLD_MS
         self.held.append(held)
 
     def flush(self) -> None:
-        """They wait no longer."""
+        """Lets them be proposed in the next turn."""
         self.held.clear()
 
     def due_ms(self, queued: int, machine: Machine, now_ms: int) -> int:
-        """When they are to be proposed: now, if so many commands are lined up that there is another, or if anybody
-        would get what he waits for.
+        """When they are to be proposed: now if another of the `queued` commands can share the sync, or if a waiter
+        would be granted.
         """
         if queued > len(self.held):
             return now_ms
@@ -67,7 +66,7 @@ class EarlyReleases:
 
 class LateAnswers:
     """The log's answers to releases that were answered early. Nobody waits for one, so it is not worth a write and a
-    wake-up: it leaves ahead of the next word on its connection.
+    wake-up: it is sent before the next message on its connection.
     """
 
     def __init__(self) -> None:
@@ -76,12 +75,11 @@ class LateAnswers:
         self.until_ms = 0
 
     def hold(self, connection: int, answer: ToClient, now_ms: int) -> None:
-        """One more."""
         if not self.held:
             self.until_ms = now_ms + LATE_MS
         self.held.setdefault(connection, []).append(answer)
 
-    def take(self, words: list[tuple[int, ToClient]], now_ms: int) -> list[tuple[int, ToClient]]:
-        """Those that leave with these words."""
-        connections = list(self.held) if now_ms >= self.until_ms else [connection for connection, _ in words]
+    def take(self, messages: list[tuple[int, ToClient]], now_ms: int) -> list[tuple[int, ToClient]]:
+        """Those to be sent before these messages; all, once the time is up."""
+        connections = list(self.held) if now_ms >= self.until_ms else [connection for connection, _ in messages]
         return [(connection, answer) for connection in connections for answer in self.held.pop(connection, ())]

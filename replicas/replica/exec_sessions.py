@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ends the sessions that a process had before it called exec(), on whatever machine it runs.
 
-The nonces say that two sessions are of one process and of two programs, but not which of these came first: the `Open`
-of the first may be late. The connections do, where both came to this replica, since a client says nothing before its
+The nonces show that two sessions belong to one process and to different programs, but not which came first: the `Open`
+of the first may be late. The connections do, where both came to this replica, since a client sends nothing before its
 connection is accepted.
 """
 
@@ -31,15 +31,15 @@ class ExecSessions:
         self._came: dict[tuple[str, bytes], list[_Arrival]] = {}
 
     def came(self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]) -> list[int]:
-        """Its client speaks on that connection from now on. Returns the sessions that it follows, and that have said
-        all they had to say: their last connections were to this replica, and have ended.
+        """The session was bound to that connection. Returns the sessions of its process's earlier programs whose
+        messages have all arrived: their last connections were to this replica, and have ended.
         """
         known = program_in(session.nonce)
         if known is None:
             return []
         if len(self._came) > 2 * len(sessions):
             self._came = {key: all_ for key, all_ in self._came.items() if any(one.session in sessions for one in all_)}
-        key = session.namespace, known.process  # whoever may use one namespace alone ends nobody in another
+        key = session.namespace, known.process  # a grant for one namespace ends no session in another
         others = [
             other
             for other in self._came.get(key, ())

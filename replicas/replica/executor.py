@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a leader gives to the hosts of users' classes, and what it proposes of what comes back.
+"""The leader's side of users' classes: sends calls to host processes, and proposes their results.
 
-A call goes to a host as it comes, and into the log together with its outcome: one entry, for all that a host has run in
-one go. A host goes on from its own last state, ahead of the log. When an entry has not counted, or something else has
-changed the object, the host begins anew from what the log has. Nothing here is needed for safety: see `UserObject`.
+A call goes to a host on arrival, and into the log together with its outcome: one entry for all that a host has run in
+one batch. A host continues from its own last state, ahead of the log. When an entry is rejected, or something else has
+changed the object, the host reloads it from the applied state. Nothing here is needed for safety: see `UserObject`.
 """
 
 from __future__ import annotations
@@ -33,25 +33,25 @@ PART_BYTES: Final = 4 * 1024 * 1024
 """The most of a change in one entry."""
 
 AGAIN_MS: Final = 1_000
-"""A guard that may look at the clock is asked again so often."""
+"""How often a guard that may read the clock is evaluated again."""
 
 REST_MS: Final = 60_000
-"""What nobody has called, and has ended a host, is not tried again for so long."""
+"""After code that no client called has killed a host, it is not retried for so long."""
 
 IDLE_MS: Final = 600_000
-"""An object that nobody has called for so long leaves its host, which ends with its last one."""
+"""An object that nobody has called for so long leaves its host, which exits with its last object."""
 
 HOSTS_MAX: Final = 8
 """A slow object keeps its host for itself while there are fewer. Each takes 15 MB, and what its classes import."""
 
 
 class _Call(NamedTuple):
-    """One that a host has and the state has not."""
+    """A call that is meant for a host and not applied yet."""
 
     body: bytes
     arguments: tuple[Any, ...]
     reading: Any
-    """Who asks, if it is a confirmed read."""
+    """The `Reading`, if it is a confirmed read."""
 
 
 class _Host:
@@ -64,7 +64,7 @@ class _Host:
 
 
 class _Run:
-    """One object, as far as this leader has to do with it."""
+    """The leader's record of one object."""
 
     def __init__(self, known: UserObject) -> None:
         self.known = known
@@ -74,23 +74,23 @@ class _Run:
         """The name of the last state that was proposed."""
         self.calls: dict[Key, _Call] = {}
         self.in_flight: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
-        """By name, entries that are not applied yet, each with what reads have seen in its state."""
+        """Unapplied entries by name, each with the results of reads in its state."""
         self.poison: dict[Key, tuple[Any, ...]] = {}
-        """What has ended a host, and why: the leader answers it itself."""
+        """Calls that have killed a host, and why: the leader refuses them itself."""
         self.due_ms = known.due_ms
         self.asks_ms: int | None = None
         self.rests_until_ms = 0
         self.used_ms = 0
         self.slow: tuple[Key, int] | None = None
-        """What takes long, and since when."""
+        """The call that takes long, and since when."""
 
 
 class Executor:
-    """See above. Times are milliseconds since 1970.
+    """Runs the objects of users' classes while its replica leads. Times are milliseconds since 1970.
 
     Args:
         propose: puts a command into the log.
-        tell: says something to the host of that number, which `(None, environment)` starts and None ends.
+        tell: sends a message to the host of that number; `(None, environment)` starts it, None stops it.
         answer: gives a read its answer. None: it has to go through the log.
 
     """
@@ -105,7 +105,7 @@ class Executor:
         self.now_ms = 0
         self.alarms = Timers()
         self._idle = Timers()
-        """When to look whether an object still needs its host. Nobody wakes up for that."""
+        """When to check whether an object still needs its host. These cause no wake-up."""
         self._machine: Machine | None = None
         self._ballot = (0, 0)
         self._numbers = count(1)
@@ -114,10 +114,10 @@ class Executor:
         self._open: dict[tuple[str, ...], _Host] = {}
         """By environment, the host that takes more objects."""
 
-    # --- from role to role
+    # --- changes of role
 
     def start_leading(self, machine: Machine) -> None:
-        """Its replica leads, and has applied all that was before."""
+        """Its replica leads, and has applied all earlier entries."""
         if self._machine is not None or machine.limits.machine_version < HOSTS_SINCE:
             return
         self._machine, self._ballot = machine, machine.ballot_in_force
@@ -126,7 +126,7 @@ class Executor:
                 self._schedule(self._run_of(known))
 
     def stop_leading(self) -> list[Any]:
-        """It leads no more. Returns the reads that have no answer; calls are pending where their clients are."""
+        """Stops all hosts. Returns the unanswered reads; calls stay pending at their clients' replicas."""
         readings = [one.reading for run in self._runs.values() for one in run.calls.values() if one.reading]
         for number in self._hosts:
             self._tell(number, None)
@@ -134,10 +134,10 @@ class Executor:
         self.alarms, self._idle = Timers(), Timers()
         return readings
 
-    # --- what comes
+    # --- input
 
     def takes(self, body: bytes, call: Call, reading: Any = None) -> bool:
-        """Whether a host has that call now. If not, it is for the log."""
+        """Whether the call is left to a host. If not, it is to be proposed as it is."""
         session = self._machine.sessions.get(call.session) if self._machine is not None else None
         known = session.handles.get(call.handle) if session is not None else None
         if (
@@ -154,7 +154,7 @@ class Executor:
             return False
         run, key = self._run_of(known), (call.session, call.call_slot, call.number)
         if key in run.calls:
-            return reading is None  # else it is asked again, on another connection
+            return reading is None  # a read was repeated on another connection
         run.calls[key] = _Call(body, call.arguments, reading)
         if run.host is None:
             self._schedule(run)
@@ -192,7 +192,7 @@ class Executor:
         return bool(self._runs)
 
     def tick(self) -> None:
-        """Time has passed."""
+        """Wakes the objects that are due, and unloads idle ones."""
         for number in self.alarms.take(self.now_ms):
             run = self._runs[number]
             if run.host is not None:
@@ -209,7 +209,7 @@ class Executor:
                 self._schedule(run)
 
     def host_said(self, number: int, message: Done | Failed) -> None:
-        """A host has run something, or is no more."""
+        """A host has run something, or has failed."""
         host = self._hosts.get(number)
         if host is None:
             return
@@ -227,7 +227,7 @@ class Executor:
             self._schedule(run)
 
     def host_is_slow(self, number: int, slow: int, key: Key, for_ms: int) -> None:
-        """That run takes long over a call: the other objects go on in another host."""
+        """A call of that run takes long: the host's other objects move to another host."""
         host = self._hosts.get(number)
         if host is None or slow not in host.runs:
             return
@@ -239,7 +239,7 @@ class Executor:
                 self._schedule(run)
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
-        """For people: objects whose host is busy with them, in which method, and for how many seconds."""
+        """For queries: the objects with a slow call, its method, and its seconds so far."""
         for run in [run for host in self._hosts.values() for run in host.runs.values() if run.slow is not None]:
             assert run.slow is not None
             yield run.known, _title(run, run.slow[0]), (self.now_ms - run.slow[1]) / 1000
@@ -253,7 +253,7 @@ class Executor:
         return run
 
     def _ask(self, run: _Run, key: Key, arguments: tuple[Any, ...], *, is_read: bool = False) -> None:
-        """Hands on a call, behind what is due."""
+        """Sends a call to the host, after any timer that is due."""
         if run.host is not None:
             run.used_ms = self.now_ms
             if run.due_ms is not None and self._is_due(run):
@@ -262,7 +262,7 @@ class Executor:
             self._send(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
 
     def _send(self, run: _Run, word: int, *about: Any) -> None:
-        """To its host, if it has one: the next one hears all that matters when it loads the object."""
+        """To its host, if it has one. The next host gets all that matters when it loads the object."""
         if run.host is not None:
             self._tell(run.host.number, (word, run.number, self.now_ms, about))
 
@@ -272,11 +272,11 @@ class Executor:
     def _wake(self, run: _Run) -> None:
         is_due = self._is_due(run)
         if is_due or (run.asks_ms is not None and run.asks_ms <= self.now_ms):
-            run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host says them anew
+            run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host reports new times
             self._send(run, Tag.RING, is_due)
 
     def _schedule(self, run: _Run) -> None:
-        """Gives it to a host if there is something to do, and sets its alarm."""
+        """Loads the object into a host if there is something to do, and sets its alarm."""
         known = run.known
         if run.host is None and not run.in_flight:
             by_itself = bool(known.missed or known.journal)
@@ -296,7 +296,7 @@ class Executor:
         self.alarms.set(known.number, min(times) if times else None)
 
     def _load(self, run: _Run) -> None:
-        """From what the log has."""
+        """Loads the object into a host, from the applied state."""
         known = run.known
         run.state = known.state
         try:
@@ -332,7 +332,7 @@ class Executor:
         return host
 
     def _stop(self, run: _Run) -> None:
-        """Its host forgets it."""
+        """Unloads the object from its host."""
         host = run.host
         if host is None:
             return
@@ -353,7 +353,7 @@ class Executor:
         self._tell(host.number, None)
 
     def _failed(self, host: _Host, failure: Failed) -> None:
-        """Whose fault it is hears of it, and all else goes on elsewhere. Where a host cannot be started, all hear."""
+        """Refuses the call that caused it, and moves all else to another host. If a host cannot start, refuses all."""
         self._end(host)
         for run in host.runs.values():
             self._detach(run)
@@ -373,7 +373,7 @@ class Executor:
     # --- towards the log
 
     def _refuse(self, run: _Run) -> bool:
-        """Proposes what becomes of calls that no host is to see; whether there were any."""
+        """Proposes the refusal of calls that no host may see. Returns whether there were any."""
         known, poison, run.poison = run.known, run.poison, {}
         steps: list[tuple[int, Key, Any]] = []
         trouble = known.trouble
@@ -422,7 +422,7 @@ class Executor:
             self._stop(run)
 
     def _show(self, run: _Run, seen: list[tuple[Key, Any]]) -> None:
-        """The state in which reads have seen this is chosen."""
+        """Answers reads whose state is now chosen."""
         for key, answer in seen:
             if (one := run.calls.pop(key, None)) is not None:
                 self._answer(one.reading, answer)

@@ -1,20 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first forming of a group, without I/O: from a list of addresses to one configuration that is durable on all of
-them.
+"""Forms a new group, without I/O: from a list of addresses to one configuration that is durable on all of them.
 
 Each replica is EMPTY, then PREPARED (the configuration is on its disk), then FORMED (it is on everybody's). Only a
-FORMED replica votes. Every replica says what it is to every other, again and again until it is formed, and in answer
-to one that is not:
+FORMED replica votes. Every replica sends its status to every other, repeatedly until it is formed, and in answer to one
+that is not:
 
-    EMPTY -> PREPARED    the first of the list, once all others have said that they are empty, draws up the
-    configuration; the others, once somebody shows them one that names them in their own incarnation
-    PREPARED -> FORMED   once every other member has said that it is prepared for the same cluster, or one that it is
-    formed
+    EMPTY -> PREPARED    the first of the list, once all others report EMPTY: it makes the configuration;
+                         the others, once they receive a configuration that has their own incarnation
+    PREPARED -> FORMED   once every other member reports PREPARED with the same configuration, or one reports FORMED
 
-What a replica says of itself is on its disk before it says it, so any of them, the first included, may crash anywhere:
-it says the same again afterwards. An incarnation is drawn when a directory is formatted. So a replica whose data is
-gone finds a configuration that names another incarnation in its place, and never votes: what it had promised is
-forgotten, and it is to be replaced under a new id.
+A status is durable before it is sent, so any replica, the first included, may crash anywhere: it sends the same status
+afterwards. An incarnation is drawn when a directory is formatted. So a replica whose data is gone finds a configuration
+that names another incarnation in its place, and never votes: what it had promised is forgotten, and it is to be
+replaced under a new id.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from replicas.paxos.values import Configuration, Member, decode_configuration, e
 __all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gone", "formed_of"]
 
 STATUS_MS: Final = 200
-"""How often a replica says what it is until the group is formed; starting a group is not urgent, missing a peer is."""
+"""How often a replica sends its status until the group is formed."""
 
 UNFORMED: Final = Configuration("", 0, (), b"")
 """What a replica shows that has no configuration."""
@@ -43,9 +41,7 @@ class Phase(IntEnum):
 
 
 class FormationStatus(NamedTuple):
-    """Everybody to everybody: what I am (a Phase), whom I was told to form a group with, and the configuration I
-    hold.
-    """
+    """Every replica to every other: its `Phase`, the members that it was started with, and its configuration."""
 
     phase: int
     addresses: tuple[str, ...]
@@ -63,15 +59,15 @@ class FormationOutput:
     """The formation that is to replace the one in the directory's identity."""
     send: list[tuple[int, FormationStatus]] = field(default_factory=list)
     formed: Configuration | None = None
-    """The group exists, and this replica, `Formation.replica`, may vote in it. Said once."""
+    """The group exists, and this replica, `Formation.replica`, may vote in it. Reported once."""
     refused: str | None = None
-    """This replica can never be part of the group: one sentence for the operator. Said once; nothing follows it."""
+    """This replica can never be part of the group: one sentence for the operator. Reported once; nothing follows it."""
     notice: str | None = None
-    """Something only the operator can mend keeps the group from forming. Said when it changes."""
+    """What keeps the group from forming, if only the operator can fix it. Reported when it changes."""
 
 
 class Formation:
-    """One replica's part. The shell: step and tick, then take, and do what it says. It goes on answering once formed.
+    """One replica's side. The shell calls `step` and `tick`, then `take`. It goes on answering once formed.
 
     Args:
         addresses: all members in the order of the operator's list; ids are 1..n in that order.
@@ -106,7 +102,7 @@ class Formation:
         self._heard: dict[int, FormationStatus] = {}
         self._output = FormationOutput()
         self._noticed: str | None = None
-        self._refused = False  # refused: nothing is said any more
+        self._refused = False  # then it sends nothing more
         self._status_ms = now_ms
         if formation is not None:
             self._recover(formation)
@@ -125,7 +121,7 @@ class Formation:
     # --- what the shell calls ---------------------------------------------------------------------------------------
 
     def step(self, source: int, message: FormationStatus) -> None:
-        """Replica `source` says what it is."""
+        """Handles the status of replica `source`."""
         if self._refused or source not in self._others():
             return
         self._heard[source] = message
@@ -189,7 +185,7 @@ class Formation:
         return Configuration(self._cluster, 1, members, self._settings)
 
     def _adopt(self, configuration: Configuration) -> None:
-        """Somebody has a configuration. It is for us if it names us, as we are, in the place that we were given."""
+        """Adopts another replica's configuration if it has our incarnation under our id."""
         own = [member for member in configuration.members if member.id == self.replica]
         if not own or own[0].incarnation != self._incarnation:
             self._refuse(data_gone(configuration.cluster, self.replica))
@@ -230,10 +226,10 @@ class Formation:
         self.configuration = configuration
         self._output.persist = bytes([phase]) + encode_configuration(configuration)
         self._noticed = None
-        self._output.send.clear()  # what it says is no longer so
+        self._output.send.clear()  # those statuses are out of date
         self._tell_all()
 
-    # --- what is said -------------------------------------------------------------------------------------------------
+    # --- output -------------------------------------------------------------------------------------------------------
 
     def _others(self) -> list[int]:
         ids = self.configuration.ids or range(1, len(self._addresses) + 1)
@@ -261,7 +257,7 @@ class Formation:
 
 
 def data_gone(cluster: str, replica: int) -> str:
-    """The one sentence for an empty replica that stands where a group has a member."""
+    """The message for an empty replica that was started in the place of an existing member."""
     return (
         f"The group {cluster} exists already, and this replica's data directory is empty: the data of replica {replica}"
         " is gone, so it must not vote again, and is to be replaced under a new id: start it with --join and the"

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A follower's way to the leader: what its clients said is passed on, and again until apply has seen it.
+"""Forwards clients' commands from a follower to the leader, in order, and again until they are applied.
 
-In order, always. A message to the leader may get lost while later ones arrive (its link broke, or did not take it), so
-what is passed on is a numbered stream: the leader takes nothing after a gap. The follower begins another stream, with
-all that is pending, when the leader tells it so, or when it sees nothing of its own applied any more: nobody else sees
-that the last of a stream is lost.
+A message to the leader may be lost while later ones arrive (its link broke, or was full), so the messages form a
+numbered stream, and the leader accepts nothing after a gap. The follower starts a new stream with everything pending
+when the leader reports a gap, or when none of its commands is applied for a while: only the follower can notice that
+the end of a stream is lost.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ FORWARD_BODIES_MAX: Final = 8192
 
 
 class Forwarding:
-    """The follower's end. All that it holds is pending in `client_table`, so forgetting it here loses nothing.
+    """The follower's end. All that it holds is also pending in the `ClientTable`, so dropping it loses nothing.
 
-    Its streams are numbered on from `life`, which is above all that were begun in the lives before: what a leader still
-    knows of one of those must not make it take the middle of a new one.
+    Streams are numbered on from `life`, which is above those of the replica's earlier starts: what a leader remembers
+    of an old stream must not make it accept the middle of a new one.
     """
 
     def __init__(self, clients: ClientTable, now_ms: int, life: int) -> None:
         self._clients = clients
         self.unsent: list[bytes] = []
-        """What `take` has to pass on."""
+        """What the next `take` forwards."""
         self._stream = life
         self._number = 0
         self._quiet_since_ms = now_ms
@@ -47,7 +47,7 @@ class Forwarding:
         self.unsent.append(body)
 
     def clear(self) -> None:
-        """There is another leader, or none: what is pending will be asked for anew."""
+        """The leader has changed: `begin` will resend what is pending."""
         self.unsent.clear()
 
     def begin(self, now_ms: int) -> None:
@@ -59,18 +59,18 @@ class Forwarding:
         self._broken = False
 
     def missed(self, stream: int) -> None:
-        """The leader has seen a gap in this stream. `retry` sees to it, so that a link that is too narrow for all that
-        is pending is not filled with copies of it as fast as the leader can say so.
+        """The leader has seen a gap in this stream. It is left to `retry`, so that a link too slow for all that is
+        pending is not flooded with a copy for each report.
         """
         self._broken = self._broken or stream == self._stream
 
     def applied(self, body: bytes, now_ms: int) -> Pending:
-        """Apply sees this pending command, so the stream flows. Returns as `ClientTable.applied`."""
+        """A pending command is being applied, so the stream works. Returns what `ClientTable.applied` does."""
         self._quiet_since_ms = now_ms
         return self._clients.applied(body)
 
     def retry(self, now_ms: int) -> None:
-        """Time has passed: if the stream has run dry with something pending, it has a gap, too."""
+        """Starts a new stream if this one has a gap, or has stalled with commands pending."""
         if self._broken:
             self.begin(now_ms)
         elif not self._clients.pending or self.unsent:
@@ -99,13 +99,13 @@ class Forwarding:
 
 
 class Streams:
-    """The leader's end: which message of which stream is due from each follower. Begins empty with each reign."""
+    """The leader's end: the stream and number of the next message from each follower."""
 
     def __init__(self) -> None:
         self._due: dict[int, tuple[int, int]] = {}
 
     def clear(self) -> None:
-        """Another reign: every follower begins a new stream when it hears of it."""
+        """The leader or its ballot has changed: every follower starts a new stream when it notices."""
         self._due.clear()
 
     def takes(self, source: int, forward: Forward) -> bool:
@@ -116,5 +116,5 @@ class Streams:
         return True
 
     def gap(self, source: int, forward: Forward) -> Missed | None:
-        """What a follower is to hear whose message was not taken; None: nothing is missing, it is late or a copy."""
+        """The reply to a message that was not taken; None if it is only late or a duplicate."""
         return Missed(forward.stream) if (forward.stream, forward.number) > self._due.get(source, (0, 0)) else None

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holders whose leases have run out, and whom a leader does not end while nobody else wants what they have: a program
-that stands in a debugger, or under a laptop's lid, goes on where it was.
+"""Spares a holder whose lease has run out while nobody else wants what it holds, so that a program stopped in a
+debugger, or on a suspended laptop, can continue.
 
-Nothing here bears on safety. The end of a session is only proposed later, and ahead of the first word of anybody else
-about an object that it holds or waits for. Until then it counts as a program that runs, so the unnamed objects of its
-namespace are not put back.
+Nothing here bears on safety. The session's `Expire` is only proposed later, ahead of anybody else's first command on an
+object that it holds or waits for. Until then it counts as running, so the unnamed objects of its namespace are not
+reset.
 """
 
 from __future__ import annotations
@@ -20,17 +20,18 @@ from replicas.objects.base import Replicated
 __all__ = ["LOOK_MS", "SPARED_MS_MAX", "GracePeriod"]
 
 SPARED_MS_MAX: Final = 24 * 3600 * 1000
-"""How long a session is spared: over a night. A machine without power looks the same, and never comes back."""
+"""The longest that a session is spared: more than a night. A machine without power looks the same, and never returns.
+"""
 
 LOOK_MS: Final = 200
-"""How often it is looked at again, for calls that were on their way when its lease ran out."""
+"""How often a spared session is checked again, for calls that were in flight when its lease ran out."""
 
 SPARED_MAX: Final = 100
-"""So many sessions at one time, each with as many objects: a look at them all must not make a long turn."""
+"""The most sessions spared at a time, and the most objects of each: checking them all must not make a long turn."""
 
 
 class GracePeriod:
-    """Those of one leader."""
+    """The sessions that one leader spares."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -38,7 +39,7 @@ class GracePeriod:
         """By session: since when, and the names of its objects."""
 
     def spares(self, session: Session, now_ms: int, *, is_here: bool) -> bool:
-        """Its lease has run out: whether it goes on for `LOOK_MS`.
+        """Its lease has run out: whether it is spared for another `LOOK_MS`.
 
         Args:
             session: whose.

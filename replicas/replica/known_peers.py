@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whom a replica has links with: members and newcomers as the log has them, and whoever is further than this replica.
+"""The replicas that this one links with and lets in: members and newcomers from the log, and those that are ahead.
 
-A replica that was away knows old members only, of whom none may be left. So one that introduces itself with an id that
-is not given yet, as far as is known here, is believed: it speaks from a future that this replica is about to learn.
+A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
+assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
 """
 
 from __future__ import annotations
@@ -22,22 +22,23 @@ GIVEN_UP: Final = "given_up"
 """The code of an objection to a replica whose group was given up for another one, made of a survivor's directory."""
 
 LATER: Final = "later"
-"""The code of one that passes by itself in a moment, and is worth no line in a log."""
+"""The code of a transient objection, which is not worth a log line."""
 
 MET_MAX: Final = 64
-"""Replicas that this one knows of only because they came, the newest: each is a link that is dialed. All members and
-newcomers of a group are not half as many."""
+"""The most replicas known only from their introductions; each is a link to dial. All members and newcomers of a group
+are less than half as many.
+"""
 
 
 class Objection(NamedTuple):
-    """Why another replica is not listened to. `code` is `REMOVED`, `GIVEN_UP`, `LATER` or "wrong_group"."""
+    """Why a peer is refused. `code` is `REMOVED`, `GIVEN_UP`, `LATER` or "wrong_group"."""
 
     code: str
     reason: str
 
 
 class KnownPeers:
-    """The others, their addresses, and what becomes of one that introduces itself.
+    """The other replicas, their addresses, and whether one that introduces itself is let in.
 
     Args:
         paxos: knows the configuration, perhaps a moment before the machine does.
@@ -55,7 +56,7 @@ class KnownPeers:
         self._find_guides(machine)
 
     def met(self, replica: int, address: str, machine: Machine) -> None:
-        """That replica, which `objection` has nothing against, has said where it listens."""
+        """A replica that `objection` has let in has given its address."""
         roster = machine.roster
         if replica not in roster.members and replica not in roster.newcomers and self._met.get(replica) != address:
             self._met[replica] = address
@@ -64,7 +65,7 @@ class KnownPeers:
             self._seen = -1
 
     def state_replaced(self, machine: Machine) -> None:
-        """The state has leapt to that of a peer's snapshot."""
+        """The state was replaced by a peer's snapshot."""
         self.ruling_since = machine.applied
         self._seen = -1
 
@@ -98,7 +99,7 @@ class KnownPeers:
         return links
 
     def _is_past(self, replica: int, machine: Machine) -> bool:
-        """Whether the log as far as it is known here says all about that replica."""
+        """Whether the roster knows better than that replica's introduction or seed."""
         roster = machine.roster
         if roster.has_left(replica):
             return True
@@ -107,7 +108,7 @@ class KnownPeers:
         return not learns and (replica in roster.members or replica in roster.newcomers)
 
     def objection(self, replica: int, incarnation: bytes, machine: Machine) -> Objection | None:
-        """What there is against listening to that replica."""
+        """Why that replica is refused, if it is."""
         roster, configuration = machine.roster, self._paxos.configuration
         group = configuration.cluster
         known = roster.newcomers.get(replica) or roster.members.get(replica)
@@ -126,7 +127,7 @@ class KnownPeers:
 
 
 def given_up(replica: int, former: str, group: str) -> str:
-    """The one sentence for a replica of a group that this one was made of; "" when it was not."""
+    """The message for a replica of the group that this one was recovered from; "" for any other group."""
     if not descends(group, former):
         return ""
     return (
@@ -137,7 +138,7 @@ def given_up(replica: int, former: str, group: str) -> str:
 
 
 def removed(replica: int, group: str) -> str:
-    """The one sentence for a replica that was taken out."""
+    """The message for a replica that was removed."""
     return (
         f"replica {replica} was removed from the group {group} and never comes back: to bring this machine in again,"
         " start it on an empty data directory with --join, and it gets a new id"

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The latest time at which each session's lease can have been renewed, by this replica's clock. Every replica knows it.
+"""The latest time at which each session's lease can have been renewed, by this replica's clock, on every replica.
 
-A leader has a session in the log (`Hears`, or the `Open` or `Resume` that came in its reign) before it acknowledges the
-first keepalive of it. So whoever applies the LEADS of the next one knows whom the last leader may have acknowledged
-until then: those alone have a full term from there on, and all others keep the deadline that they had.
+A leader logs a session (by `Hears`, or by an `Open` or `Resume` under its ballot) before it acknowledges the session's
+first keepalive. So a replica that applies the next LEADS knows which sessions the previous leader may have acknowledged
+until then. Only those get a full lease from there on; all others keep their deadline.
 """
 
 from __future__ import annotations
@@ -14,33 +14,29 @@ __all__ = ["LastHeard"]
 
 
 class LastHeard:
-    """What one replica knows of all sessions, whether it leads or follows. In memory: after a start, or a snapshot that
-    was fetched, it takes everybody for one who was heard of.
-    """
+    """In memory, on leaders and followers alike. After a start or a fetched snapshot all sessions count as heard."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._ballot = machine.ballot_in_force
         self.heard: set[int] = set(machine.sessions)
-        """Whose keepalives the leader in force may acknowledge."""
+        """The sessions whose keepalives the leader in force may acknowledge."""
         self._leader_logs = False
-        """Whether that leader has said that it tells; those of version 0.1.0 acknowledge without a word in the log."""
+        """Whether that leader has logged a `Hears`. Those of version 0.1.0 acknowledge without logging."""
         self._since_ms: dict[int, int] = {}
         self._undated: set[int] = set()
-        """Their time begins with the next look at the clock: the last one may be older than what was heard since."""
+        """Sessions whose lease starts at the next tick: the last tick may be older than their last keepalive."""
 
     def tick(self, now_ms: int) -> None:
-        """It is so late."""
         if self._undated:
             self._since_ms.update(dict.fromkeys(self._undated, now_ms))
             self._undated.clear()
 
     def since_ms(self, session: int, now_ms: int) -> int:
-        """From when its lease counts under a leader that begins now."""
+        """When the session's lease starts, under a leader that begins now."""
         return now_ms if session in self._undated else self._since_ms.get(session, now_ms)
 
     def applied(self, effects: Effects) -> None:
-        """An entry was applied."""
         sessions = self._machine.sessions
         if self._machine.ballot_in_force != self._ballot:
             self._ballot = self._machine.ballot_in_force

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a leader owes the clients of the whole group: their leases, and answers that only a true leader may give.
+"""What a leader does for all clients of the group: it keeps their leases, and answers confirmed reads.
 
-A leader serves from the moment that its own LEADS entry is applied here. Whoever the last leader may have acknowledged
-until then has a full term, and who was silent before keeps the deadline that it had (last_heard.py). Deadlines are not
-replicated: what a lease's end means is decided by apply, from the `Expire` entry that this file proposes.
+A leader serves once its own LEADS entry is applied here. A session that the previous leader may have acknowledged until
+then gets a full lease, and one that was silent keeps its deadline (last_heard.py). Deadlines are not replicated: this
+file proposes an `Expire`, and apply decides its effect.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from replicas.replica.leases import LATE_MS, Leases
 __all__ = ["ENDED_AT_ONCE", "LeaderDuties", "PendingKeepalive", "Reading"]
 
 ENDED_AT_ONCE: Final = 200
-"""The most leases that one look ends. When a new leader has given everybody a full term, or a site has lost its power,
-a hundred thousand may run out in one moment: proposed together, they kept everybody else waiting for seconds.
+"""The most leases that one check ends. After a change of leader, or a power cut at a site, a hundred thousand may run
+out together, and proposing them all would stall everybody else for seconds.
 """
 
 HEARD_AT_ONCE: Final = 1000
-"""The most sessions that one entry says to be heard of."""
+"""The most sessions in one `Hears` entry."""
 
 
 class PendingKeepalive(NamedTuple):
@@ -49,14 +49,14 @@ class Reading(NamedTuple):
     call: Call
     body: bytes
     slot: int
-    """The last slot proposed before it came: a thread sees what it did itself, an undo that it left behind included."""
+    """The last slot proposed before it came, so that a thread sees its own earlier calls, a pending undo included."""
 
 
 class LeaderDuties:
-    """One leader's time of serving under one ballot.
+    """The duties of one leader under one ballot.
 
     Args:
-        machine: the state in which this replica's LEADS was just applied; a leader never exchanges it.
+        machine: the state in which this replica's LEADS was just applied; a leader never replaces it.
         ballot: the one in force.
         namespace_term_ms: how long after its last session a namespace's automatic objects are put back.
         now_ms: when it begins.
@@ -73,14 +73,14 @@ class LeaderDuties:
         self._namespace_term_ms = namespace_term_ms
         self._sessions: Leases[int] = Leases()
         self._namespaces: Leases[str] = Leases()
-        # Sessions that an Expire was proposed for. From then on nothing of them is acknowledged: a client whose
-        # keepalive came after it must not believe in a lease that the log is about to end.
+        # Sessions for which an Expire was proposed. None of their keepalives is acknowledged any more: a client must
+        # not believe in a lease that the log is about to end.
         self._expiring: set[int] = set()
         self.grace = GracePeriod(machine)
         self._waiting: list[Reading] = []
         self._last_heard = last_heard
         self._unlogged: dict[int, PendingKeepalive] = {}
-        """By session, the last keepalive that is acknowledged once the log says that the session is heard of."""
+        """By session, the last keepalive, to be acknowledged once the session's `Hears` is applied."""
         self._to_log: list[int] = []
         self._has_logged = not machine.sessions
         for session in machine.sessions:
@@ -106,7 +106,7 @@ class LeaderDuties:
         return [keepalive for keepalive in logged if keepalive is not None and self.serves(keepalive.session)]
 
     def jeopardy_ms(self, session: int, now_ms: int) -> int | None:
-        """How much is left of its lease, where nothing was heard of it for half of it; else None."""
+        """What is left of the session's lease, if that is less than half; else None."""
         left_ms, known = self._sessions.left_ms(session, now_ms), self._machine.sessions.get(session)
         return left_ms if left_ms is not None and known is not None and left_ms < known.ttl_ms // 2 else None
 
@@ -115,8 +115,8 @@ class LeaderDuties:
         return session in self._machine.sessions and session not in self._expiring
 
     def heard(self, keepalive: PendingKeepalive) -> bool:
-        """A confirmed keepalive: the lease runs from when it was heard. False: it is not to be acknowledged, or not
-        before the log says that this leader has heard of the session.
+        """Renews the lease from when a confirmed keepalive arrived. Returns whether to acknowledge it now: not if the
+        session is expiring, nor before the log says that this leader has heard it.
         """
         session = keepalive.session
         if not self.serves(session):
@@ -131,12 +131,12 @@ class LeaderDuties:
 
     @property
     def due(self) -> bool:
-        """Whether there is any news, or a read that may be answered."""
+        """Whether there is a `Hears` to propose, or a read that waits."""
         return bool(self._waiting or self._to_log or not self._has_logged)
 
     def news(self) -> list[bytes]:
-        """What is to be proposed so that keepalives can be acknowledged. The first one comes in any case: without it,
-        the next leader would have to believe that all were.
+        """The `Hears` entries to propose, so that keepalives can be acknowledged. The first is proposed even if empty:
+        without it the next leader would have to assume that all sessions were acknowledged.
         """
         if self._has_logged and not self._to_log:
             return []
@@ -146,8 +146,8 @@ class LeaderDuties:
         return [log_commands.codec.encode(log_commands.Hears(part, *self._ballot)) for part in parts]
 
     def expired(self, now_ms: int, late_ms: int, is_here: Callable[[int], bool] = lambda _: False) -> list[bytes]:
-        """What is to be proposed since leases have run out; `late_ms` is by how much this look comes too late, and
-        `is_here` says whether a session's client is connected to this replica.
+        """The commands to propose for leases that have run out. `late_ms` is how overdue this check is, and `is_here`
+        says whether a session's client is connected to this replica.
 
         A leader that was paused was not listening: the pause is added to every deadline, and nobody is expired before
         the sockets are drained, for the keepalive that is waited for may lie in them.
@@ -170,16 +170,16 @@ class LeaderDuties:
         return proposals
 
     def ahead_of(self, bodies: Iterable[bytes]) -> list[bytes]:
-        """What is to be proposed before these commands: the ends of the spared sessions that are in their way."""
+        """The `Expire` entries to propose before these commands, for spared sessions that are in their way."""
         ends: list[bytes] = []
         for body in bodies:
-            with suppress(ProtocolError):  # apply makes nothing of it either
+            with suppress(ProtocolError):  # apply ignores it too
                 ends += map(self._expire, self.grace.in_the_way_of(log_commands.codec.decode(body)))
         return ends
 
     @property
     def is_ending_sessions(self) -> bool:
-        """Whether an `Expire` is on its way."""
+        """Whether an `Expire` is in flight."""
         return bool(self._expiring)
 
     def _expire(self, session: int) -> bytes:
@@ -191,7 +191,7 @@ class LeaderDuties:
         )
 
     def endangered(self, sessions: Iterable[int], now_ms: int) -> int:
-        """How many of these were not heard of for half a lease: their clients take them for endangered, too."""
+        """How many of these sessions were not heard for half a lease. Their clients are in JEOPARDY too."""
         return sum(self.jeopardy_ms(session, now_ms) is not None for session in sessions)
 
     def _came_back(self, session: int, now_ms: int) -> None:

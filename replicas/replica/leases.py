@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The leader's table of deadlines: who must be heard of by when. In memory only; no other file knows when a lease ends.
+"""The leader's table of lease deadlines, in memory only.
 
-Expiry itself is a log entry that apply judges (`commands.Expire`); this table only says when to propose one. Time
-here is
-*lease time*: the shell's clock less all the time this process was found to have slept through. A leader that was paused
-for a minute has not been listening for a minute, so nobody's silence in that minute counts against them.
+Expiry itself is a log entry (`log_commands.Expire`); this table only says when to propose one. Deadlines are in *lease
+time*: the shell's clock less the time that this process was paused. A paused leader was not listening, so nobody's
+silence during the pause counts against them.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class Leases(Generic[K]):
 
     def __init__(self) -> None:
         # Invariant: each key of _deadlines has one valid entry in _heap, at or before its deadline: the one in _heaped.
-        # Other entries of the heap are left-overs of dropped keys, and pass by when they come up.
+        # Other entries of the heap belong to dropped keys, and are skipped.
         self._deadlines: dict[K, int] = {}
         self._heap: list[tuple[int, int, K]] = []
         self._heaped: dict[K, int] = {}
@@ -57,9 +56,7 @@ class Leases(Generic[K]):
         self._heaped.pop(key, None)
 
     def due(self, now_ms: int, most: int) -> list[K]:
-        """Those whose deadline has passed, each once: they leave the table. No more than `most`: the others come up the
-        next time, and whoever is heard of until then keeps its lease.
-        """
+        """Removes and returns up to `most` keys whose deadline has passed. Others come next time, unless renewed."""
         now = now_ms - self._slept_ms
         due: list[K] = []
         while len(due) < most and self._heap and self._heap[0][0] <= now:

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sessions whose processes run on this replica's own machine: they end when the process does, not one lease later.
+"""Ends the sessions of processes on this replica's own machine when they exit, not one lease later.
 
-All replicas read in the log who they are, so it does not matter where such a client is connected. Once its process is
-dead its session is over for certain, and the only question is what the client has said before: that an item has arrived
-must be in the log ahead of the end, or the item would be handed out once more. Where the client's last connection was
-to this replica, all of it has come when that connection has ended. Any other replica is given a moment for it.
+Every replica recognises them from the log, so it does not matter where such a client is connected. Once its process is
+dead the session is certainly over, but what it sent must be logged first: without the acknowledgement of an item, the
+item would be handed out again. If the client's last connection was to this replica, everything has arrived when that
+connection has ended. Any other replica is given a moment to forward it.
 
-The end is an `Expire`, which counts for one leader and one epoch of the session. If the client has gone elsewhere in
-the meantime, as the log will tell, that moment begins anew.
+The session ends by an `Expire`, which is valid for one leader and one epoch of the session. If either changes
+meanwhile, the wait starts again.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from replicas.replica.acknowledgements import HOLD_MS
 __all__ = ["ELSEWHERE_MS", "LocalSessions"]
 
 ELSEWHERE_MS: Final = 4 * HOLD_MS
-"""How long another replica may take to pass on what was said to it, of which it holds some for up to `2 * HOLD_MS`."""
+"""How long another replica may take to forward a client's messages, of which it holds some for up to `2 * HOLD_MS`."""
 
 
 class _Death(NamedTuple):
-    """What was the case when it was looked at last; `told`: the end was proposed for that."""
+    """A dead session's epoch and the ballot at the last check. `told`: an `Expire` was proposed for these."""
 
     epoch: int
     ballot: tuple[int, int]
@@ -50,11 +50,11 @@ class LocalSessions:
         self._contained = contained
         self._living: set[int] = set()
         self._came: dict[int, int] = {}
-        """The epoch that a session had when its client came to this replica last."""
+        """The epoch of each session when it was last bound to a connection of this replica."""
         self._dead: dict[int, _Death | None] = {}
 
     def state_replaced(self, machine: Machine) -> dict[int, int]:
-        """There is another state. Returns the sessions with a process to be watched from now on, or 0: no more."""
+        """The state was replaced. Returns changes by session: the pid to watch from now on, or 0 to stop watching."""
         found = {session.id: process_in(session.nonce, self._pid_space) for session in machine.sessions.values()}
         return self._changed(list(found.items()), self._living - found.keys())
 
@@ -79,17 +79,17 @@ class LocalSessions:
         return {**news, **dict.fromkeys(ended, 0)}
 
     def came(self, session: int, epoch: int) -> None:
-        """Its client speaks to this replica from now on."""
+        """The session was bound to a connection of this replica."""
         if session in self._living:
             self._came[session] = epoch
 
     def died(self, session: int) -> None:
-        """Its process is no more."""
+        """The session's process has exited."""
         if session in self._living:
             self._dead.setdefault(session, None)
 
     def due(self, machine: Machine, is_here: Callable[[int], bool], now_ms: int) -> Iterator[Expire]:
-        """What is to be proposed, since sessions are to end now.
+        """The commands that end the sessions whose wait is over.
 
         Args:
             machine: the state.

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What operators and newcomers ask of the members, and a leader's answers. Each request is "make it so", and is asked
-again until it is so: the answer says how far it is. So it does not matter who is interrupted, or how often.
+"""A leader's answers to requests that list, add, replace or remove members, or transfer leadership.
 
-An answer is a dict for people and programs: `say` is one sentence; `done` and `refused` end the asking.
+Each request is idempotent and is repeated until it is done; the answer reports its progress. So either side may be
+interrupted at any time. An answer is a dict: `say` is one sentence for people; `done` or `refused` ends the retries.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ PREFIX: Final = "members."
 """What the questions begin with that only a leader can answer."""
 
 DIGITS_MAX: Final = 20
-"""No id has more of them, and Python turns a number of some thousands into a ValueError."""
+"""No id has more digits, and `int` raises ValueError for some thousands."""
 
 Answer = dict[str, Any]
 
 
 def done(say: str) -> Answer:
-    """It is so."""
+    """The request is fulfilled."""
     return {"done": True, "say": say}
 
 
@@ -42,7 +42,7 @@ def wait(say: str) -> Answer:
 
 
 BEGUN: Final[Answer] = {**wait("this replica is being admitted"), "begun": True}
-"""To a newcomer for whom nobody has to do anything first."""
+"""The answer to a newcomer whose admission needs no operator."""
 
 
 def refuse(say: str) -> Answer:
@@ -55,12 +55,12 @@ def unknown_question(question: str, arguments: tuple[Any, ...]) -> ProtocolError
 
 
 def _longest(words: tuple[Any, ...]) -> int:
-    """All that comes into the log of them stays in the roster of every replica."""
+    """These arguments go into the log, and stay in the roster of every replica."""
     return max((len(word) for word in words if isinstance(word, str | bytes)), default=0)
 
 
 class MemberRequests:
-    """A leader's ear, during one leadership.
+    """Answers requests during one leadership.
 
     Args:
         genesis: the configuration that the group was formed with.
@@ -87,7 +87,7 @@ class MemberRequests:
         """The answer to `members.<something>`.
 
         Raises:
-            ProtocolError: nobody of ours asks like this.
+            ProtocolError: the question or its arguments are unknown.
 
         """
         match question.removeprefix(PREFIX), arguments:
@@ -114,7 +114,7 @@ class MemberRequests:
                 raise unknown_question(question, arguments)
         return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
 
-    # --- looking
+    # --- listing and finding
 
     def _list(self, now_ms: int) -> Answer:
         chosen, present = self._paxos.chosen, self._paxos.present()
@@ -162,10 +162,10 @@ class MemberRequests:
     def _unknown(self, target: str) -> Answer:
         return refuse(f"there is no replica {target} in this group: its members are {self._members()}")
 
-    # --- coming
+    # --- adding
 
     def _add(self, address: str, incarnation: bytes, now_ms: int, replaces: int = 0) -> Answer:
-        """The replica of this directory shall be a member."""
+        """Makes the replica with this incarnation a member."""
         known = self._roster.find(incarnation)
         if known in self._roster.members:
             if known in self._roster.unasked:
@@ -206,7 +206,7 @@ class MemberRequests:
         return None
 
     def _objection_to_place(self, place: int, known: int) -> Answer | None:
-        """Two operators may be at it at once. `known` is the id of the one who is to have the place, or 0."""
+        """Two operators may replace the same member at once. `known` is the id of this replacement, or 0."""
         for other in self._roster.newcomers.values():
             if place and other.replaces == place and other.id != known and (not known or other.id < known):
                 return refuse(
@@ -216,7 +216,7 @@ class MemberRequests:
         return None
 
     def _join(self, address: str, incarnation: bytes, replaces: str, replica: int) -> Answer:
-        """A newcomer asks by itself; or one that was here before, with its id, asks where the others are."""
+        """A newcomer asks to join; or a replica that already has an id asks for the members' addresses."""
         if self._roster.has_left(replica):
             return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
         known = self._roster.find(incarnation)
@@ -239,7 +239,7 @@ class MemberRequests:
         admission = Admission(known, self._genesis, seeds).encode()
         return {**done(f"this is replica {known}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
 
-    # --- going, and both at once
+    # --- removing and replacing
 
     def _remove(self, target: str, now_ms: int) -> Answer:
         replica = self._find(target)
@@ -289,14 +289,14 @@ class MemberRequests:
                 f" `dthreading members remove {place}`"
             )
         if known in self._roster.members:
-            # It came by itself a moment ago, and has become a member beside the one whose place was meant for it.
+            # It has just joined on its own, and became a member beside the one that it was meant to replace.
             return self._take_out(place, now_ms)
         return self._add(address, incarnation, now_ms, place)
 
-    # --- leading
+    # --- transferring leadership
 
     def _transfer(self, target: str, former: int, now_ms: int) -> Answer:
-        """Another shall lead: `target`, or with "" anybody but `former` (0 in the first question)."""
+        """Hands over to `target`, or with "" to anybody but `former` (0 in the first request)."""
         leader = self._paxos.replica
         wanted = self._find(target) if target else 0
         if wanted is None or (wanted and wanted not in self._paxos.configuration.ids):

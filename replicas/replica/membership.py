@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica's part in the changing of members, whatever it is at the moment: leader, follower or newcomer.
+"""Membership changes as one replica sees them, whether it is leader, follower or newcomer.
 
-A leader answers operators and makes newcomers members; a follower carries questions to the leader and answers back; a
-newcomer tells everybody how far it is. All of them keep track of who is who.
+A leader answers operators and promotes newcomers; a follower relays questions to the leader and answers back; a
+newcomer reports its progress to everybody.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from replicas.replica.version_upgrade import KNOWS, VersionUpgrade
 __all__ = ["Membership"]
 
 REPORT_MS: Final = 100
-"""How often a newcomer says how far it is."""
+"""How often a newcomer reports its progress."""
 
 SAY_MS: Final = 2000
-"""How often a newcomer's log says it."""
+"""How often a newcomer logs it."""
 
 ASKED_MAX: Final = 1000
-"""Questions that were passed on and have no answer yet; the oldest are forgotten, and their askers ask again."""
+"""The most relayed questions without an answer. The oldest are dropped, and their senders retry."""
 
 
 class Membership:
-    """See above.
+    """Routes questions about members and classes, and drives changes of members.
 
     Args:
         genesis: the configuration that the group was formed with.
@@ -68,10 +68,10 @@ class Membership:
         self._number = 0
         self._epoch = 0
         self._report_ms = self._say_ms = 0
-        self._said: Learning | None = None  # what the log was told last
+        self._said: Learning | None = None  # the progress that was logged last
         self._progress = Learner(Learning(machine.applied, 0), 0)
 
-    # --- from role to role
+    # --- changes of role
 
     def start_leading(self, now_ms: int) -> None:
         """It leads, and may answer for the group."""
@@ -79,11 +79,10 @@ class Membership:
         self._requests = MemberRequests(self._paxos, self._machine, self._reconfiguration, self._genesis, self._submit)
 
     def stop_leading(self) -> None:
-        """It leads no more."""
         self._reconfiguration = self._requests = None
 
     def state_replaced(self, machine: Machine) -> None:
-        """The state is that of a peer's snapshot now."""
+        """The state was replaced by a peer's snapshot."""
         self._machine = machine
         self.known_peers.state_replaced(machine)
 
@@ -93,7 +92,7 @@ class Membership:
             self._epoch = self._machine.configuration_epoch
             self.known_peers.ruling_since = entry.slot
 
-    # --- what comes in
+    # --- input
 
     def asked(self, connection: int, query: wire.Query, now_ms: int, output: ReplicaOutput) -> None:
         """An operator, or a newcomer, asks something that only the leader may answer."""
@@ -115,7 +114,7 @@ class Membership:
         output.send_now.append((leader, Ask(self._number, query.question, query.arguments)))
 
     def said(self, source: int, message: Ask | Told | Learning, now_ms: int, output: ReplicaOutput) -> None:
-        """Another replica says something about members."""
+        """Handles a peer's message about members."""
         match message:
             case Ask() if message.question == KNOWS:
                 self.upgrading.knows(source, *message.arguments)
@@ -146,10 +145,10 @@ class Membership:
             return ClassRequests(self._machine, self.upgrading, self._submit).answer(question, arguments)
         return self._requests.answer(question, arguments, now_ms)
 
-    # --- as time goes by
+    # --- time
 
     def tick(self, now_ms: int, snapshot: tuple[int, int], output: ReplicaOutput) -> None:
-        """To be called often. `snapshot`: bytes of one on its way here, and of the whole."""
+        """To be called often. `snapshot` has the received and the total bytes of one that is being fetched."""
         if self._reconfiguration is not None:
             self._reconfiguration.promote(now_ms)
         elif self._paxos.role is Role.LEARNER:

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What operators have done to objects and sessions. It goes through the log, and is answered when it is applied.
+"""Operators' commands that delete an object, force a release or end a session. They are answered once applied.
 
-A lock is taken from its holder as he would give it back: by the very same call, said for him, with the fence of the
-hold that is meant. So replicas of all versions agree on it, whoever is next in line has the lock with a new fence, and
-the former holder's next word about it is refused. Behind it goes an entry that says who wanted that. A kept lock is
-not taken, as its keeper would go on handing it to his threads.
+A release is forced by the same call that the holder would make, sent in its name, with the fence of that hold. So
+replicas of all versions agree on it, the next waiter gets the lock with a new fence, and the former holder's next call
+on it is refused. A `Forced` entry follows and records who asked. A kept lock is not released, as its keeper would go on
+handing it to its threads.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ __all__ = ["QUESTIONS", "OperatorCommands", "log_line"]
 QUESTIONS: Final = frozenset({"delete", "release", "end"})
 
 CALL_SLOT: Final = 2**32
-"""Where replicas speak for a session: no client has as many calls on their way."""
+"""The call slot on which replicas call in a session's name: no client has that many."""
 
 
 class OperatorCommands:
-    """Who waits to hear whether it was done. All who ask for the same wait for one command."""
+    """The operators who wait for a result. Identical requests wait for the same command."""
 
     def __init__(self) -> None:
         self._waiting: dict[Any, list[tuple[int, int]]] = {}
@@ -37,7 +37,7 @@ class OperatorCommands:
         """The commands that do it, to be put into the log in this order.
 
         Raises:
-            ProtocolError: nobody of ours asks like this.
+            ProtocolError: the arguments are wrong.
 
         """
         commands: list[Logged]
@@ -76,7 +76,7 @@ class OperatorCommands:
         ]
 
     def gone(self, connection: int) -> None:
-        """Nobody waits there any more."""
+        """The connection has ended."""
         for key, waiting in list(self._waiting.items()):
             self._waiting[key] = left = [one for one in waiting if one[0] != connection]
             if not left:
@@ -84,12 +84,12 @@ class OperatorCommands:
 
 
 def _fits(number: int, *texts: str) -> bool:
-    """Whether somebody honest may have said this: it goes into the log, which every replica keeps."""
+    """Whether the arguments are of a sane size: they go into the log, which every replica keeps."""
     return 0 < number < 2**63 and all(len(text) <= LABEL_BYTES_MAX for text in texts)
 
 
 def _is_done(forced: Forced, machine: Machine) -> bool:
-    """Whether it is so, in the state behind the entry."""
+    """Whether the command has had its effect, in the state after the entry."""
     if not forced.fence:
         return forced.session not in machine.sessions
     known = machine.registry.find(forced.namespace, forced.name)
@@ -97,7 +97,7 @@ def _is_done(forced: Forced, machine: Machine) -> bool:
 
 
 def log_line(forced: Forced, machine: Machine) -> str:
-    """What each replica's log says of it."""
+    """What each replica logs about it."""
     if forced.fence:
         what = f"the lock {forced.name!r} of {forced.namespace!r} was taken from session {forced.session}"
         what += f" (fence {forced.fence})"
@@ -110,7 +110,7 @@ def log_line(forced: Forced, machine: Machine) -> str:
 
 
 def _calls(known: Replicated, releases: list[Release], machine: Machine) -> Iterator[Call]:
-    """Said for the holders: for those of them that still have a handle of it."""
+    """The release calls in the holders' names, for those that still have a handle of the object."""
     numbers: dict[int, int] = {}
     for holder, fence, operation, arguments in releases:
         session = machine.sessions[holder]

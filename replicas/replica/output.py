@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica asks of its shell: the contract between `replica.Replica`, which decides, and whoever has the I/O."""
+"""What a replica asks its shell to do: the contract between `Replica`, which decides, and the code that does I/O."""
 
 from __future__ import annotations
 
@@ -76,22 +76,24 @@ class ReplicaOutput:
     to_clients: list[tuple[int, ToClient]]
     """(connection, message)."""
     hang_up: list[tuple[int, str]]
-    """(connection, why): after what was said to it in this output."""
+    """(connection, reason): to be closed after this output's messages to it are sent."""
     faults: list[Exception]
-    """Objects of ours that broke, for the log. Each is quarantined already."""
+    """Exceptions from bugs in replicated objects, to be logged. Each object is quarantined already."""
     snapshot: list[SnapshotWork]
     links: dict[int, str] | None
-    """When there is news of them: all other replicas to be linked with from now on, and where they listen."""
+    """If they have changed: the addresses of all other replicas to link with."""
     processes: dict[int, int]
-    """Sessions whose processes run on this machine, by their numbers: when one ends, `Replica.process_ended` is to be
-    called. 0: not any more."""
+    """By session, the pid of a local process to watch, or 0 to stop watching. When one exits, the shell calls
+    `Replica.process_ended`.
+    """
     to_hosts: list[tuple[int, tuple[Any, ...] | None]]
     """(host, message), before anything is written: see `Executor`."""
     notices: list[str]
-    """For the log: what an operator would like to know."""
+    """Lines to be logged for operators."""
     verdict: str
-    """Why this replica's state cannot be right, as one sentence. Nothing else of this output, nor of any later one, may
-    leave: it is to be kept in the directory (`corruption_mark.CorruptionMark`), and the process ends."""
+    """Why this replica's state cannot be right, as one sentence. Nothing else of this or any later output may be sent:
+    the shell stores it in the directory (`CorruptionMark`), and exits.
+    """
 
     def __init__(self) -> None:
         self.persist = []
@@ -110,7 +112,7 @@ class ReplicaOutput:
 
     @property
     def is_plain(self) -> bool:
-        """Whether there are messages and records at most, as in nearly every turn."""
+        """Whether there is nothing but messages and records, as in nearly every turn."""
         if self.to_hosts or self.hang_up or self.snapshot or self.processes or self.notices or self.faults:
             return False
         return self.links is None and not self.verdict

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a message between replicas must be besides having fields of the right types, whatever the state of either end.
+"""Validates messages between replicas beyond the types of their fields, independently of either end's state.
 
-A replica that knows the secret is believed: what contradicts our state meets an assert, which ends us before anything
-wrong is done. But a message that no state could have sent is damage, and ends its connection. That numbers are natural
-is the codec's business; here is what has to fit together.
+A peer that knows the secret is trusted: a message that contradicts our state fails an assert, which stops us before any
+harm is done. But a message that no state could have produced is damage, and closes its connection. The codec checks
+that numbers are not negative; this file checks that fields are consistent.
 """
 
 from __future__ import annotations
@@ -79,4 +79,4 @@ FLAWS: Final[dict[type, Callable[[Any], str | None]]] = {
     Promise: _promise,
     FormationStatus: _status,
 }
-"""By class, what says what is wrong with a message, or None."""
+"""By message class, a function that returns what is wrong with a message, or None."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What replicas say to each other besides Paxos, and the one codec of everything that passes between them."""
+"""The messages between replicas besides those of Paxos, and the codec for all of them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Forward(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """Leader -> follower: a message of this stream has not come, and one after it has."""
+    """Leader -> follower: this stream has a gap."""
 
     stream: int
 
@@ -83,7 +83,7 @@ class SnapshotPart(NamedTuple):
 
 
 class Learning(NamedTuple):
-    """A newcomer -> everybody, several times a second: how far it is, and what it has of a snapshot on its way."""
+    """A newcomer -> everybody, several times a second: its progress in the log, and in fetching a snapshot."""
 
     applied: int
     snapshot_bytes: int
@@ -117,7 +117,7 @@ class Account(NamedTuple):
 
 
 class Blocked(NamedTuple):
-    """Everybody to everybody: what a client of mine has said of its waits, and the slot in which each has parked."""
+    """Everybody to everybody: a client's answer to a `Probe`, and the slot at which each of its waits began."""
 
     said: Waits
     slots: tuple[int, ...]
@@ -156,7 +156,7 @@ _MESSAGES: Final[dict[int, type]] = {
 }
 
 _REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, Ask, Told, Blocked})
-"""Their numbers are a client's, or a person's, who may have sent anything: that must not end a link of ours."""
+"""These relay numbers from clients and operators, which may be anything, and must not close a link between replicas."""
 
 
 def _account_flaw(account: Account) -> str | None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people ask of one replica, and its answers: from its own state, without a quorum, so perhaps a moment old."""
+"""Answers status and inspection queries from one replica's own state, without a quorum, so perhaps slightly stale."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
 
 
 def role_of(paxos: Consensus) -> str:
-    """What it is, for people."""
+    """The name of its role, for people."""
     return _ROLES.get(paxos.role, "follower")
 
 
@@ -67,7 +67,7 @@ def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
 
 
 def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str, float]]) -> None:
-    """Adds to what `summary` says of objects which of their methods take long."""
+    """Adds to the descriptions of objects which of their methods take long."""
     running = {(known.namespace, known.name): {"method": method, "for_s": seconds} for known, method, seconds in slow}
     for shown in objects:
         if (place := (shown["namespace"], shown["name"])) in running:
@@ -75,10 +75,10 @@ def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str
 
 
 class Observer:
-    """What one replica knows besides the state: for how long things are so and, if it leads, who has gone silent.
+    """What one replica knows besides the state: ages of holds and waits and, if it leads, which sessions are silent.
 
     Args:
-        ages: its looks at the state.
+        ages: its samples of the state.
         leadership: None while it does not lead.
         now_ms: the time of the question.
 
@@ -102,7 +102,7 @@ class Observer:
         return [machine.describe("sessions", (session,))[0] for session in silent[: min(most, OBJECTS_LISTED_MAX)]]
 
     def complete(self, value: Any) -> None:
-        """Adds that to what `summary` says of objects or sessions."""
+        """Adds ages and remaining leases to descriptions of objects or sessions."""
         for known in value if isinstance(value, list) else ():
             for party in (*known.get("holders", ()), *known.get("waiters", ()), known):
                 self._add(party)

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Refuses a session or namespace more objects, waiters, bytes or calls a second, before the log hears of it.
+"""Enforces quotas on a session's and a namespace's objects, waiters, bytes and calls a second, before the log.
 
-Each replica judges the clients that are connected to it, by the state as it is applied there. So a limit is where
-refusals begin; what is on its way at that moment still comes in. What gives back is never refused, nor is a copy of
-what may be in the log already: its caller would hear of a refusal, and hold the lock.
+Each replica checks its own clients against its applied state. So a limit is where refusals begin, and commands in
+flight at that moment still pass. A call that gives something back is never refused, nor is a duplicate of one that may
+be in the log: its caller would get a refusal and yet hold the lock.
 
-An ordinary call costs one subtraction: a connection is given a batch of calls at a time (`Link.unasked`), and comes
-here for the next. Near a limit each call comes here.
+An ordinary call costs one subtraction: a connection is granted a batch of calls (`Link.unasked`), and is checked again
+when that is used up. Near a limit every call is checked.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ if TYPE_CHECKING:
 __all__ = ["Quotas"]
 
 BATCH: Final = 61
-"""So many calls a connection may make before it is looked at again. A prime, so that no loop of a program's own length
-shows the same call each time."""
+"""The calls between two checks of a connection. A prime, so that a program's loop does not always show the same call.
+"""
 
 _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
 
 WINDOW_MS: Final = 1000
-"""Calls are counted for so long, then anew."""
+"""The window in which calls are counted."""
 
 TOLD_MS: Final = 60_000
-"""The replica's log names the same excess once in such a time."""
+"""The same refusal is logged once in this time."""
 
 TOLD_MAX: Final = 20
-"""And so many different ones."""
+"""The most different refusals logged in that time."""
 
 
 class Quotas:
-    """What the clients of one replica have taken of late, and what follows from it."""
+    """The recent usage of one replica's clients."""
 
     def __init__(self) -> None:
         self.shares = Shares()
@@ -57,7 +57,9 @@ class Quotas:
         self._told: dict[str, None] = {}
 
     def look(self, machine: Machine, call: Call, now_ms: int) -> tuple[int, str]:
-        """How many more calls its connection may make unasked, and what speaks against this one; "": nothing."""
+        """Returns how many further calls of its connection pass unchecked, and why this one is refused ("" if it is
+        not).
+        """
         session = machine.sessions.get(call.session)
         target = session.handles.get(call.handle) if session is not None else None
         if session is None or not isinstance(target, Replicated):
@@ -76,7 +78,7 @@ class Quotas:
         return batch - 1, ""
 
     def _is_near(self, session: Session, target: Replicated) -> bool:
-        """Whether a batch of calls might take what only some of them may have."""
+        """Whether a whole batch of calls might exceed a limit."""
         shares, usage, namespace = self.shares, target.usage, target.namespace
         if (
             usage.waiters > shares.waiters_per_namespace_max // 2 - BATCH
@@ -92,8 +94,8 @@ class Quotas:
         )
 
     def _excess(self, session: Session, target: Replicated, *, stores: bool) -> str:
-        """Which limit is reached, as the caller hears it. Full queues are no matter to who stores nothing: he may need
-        a lock to empty them.
+        """The refusal for the first limit that is reached, or "". Full queues refuse only calls that store: a consumer
+        may need a lock to empty them.
         """
         calls, usage, namespace = self._calls, target.usage, target.namespace
         used = {
@@ -107,7 +109,7 @@ class Quotas:
         return self._first_reached(used, session, namespace)
 
     def refuses_object(self, machine: Machine, attach: Attach) -> str:
-        """What speaks against one object more; "": nothing, or it is there already."""
+        """Why one more object is refused; "" if it is not, or exists already."""
         session = machine.sessions.get(attach.session)
         if session is None or attach.handle <= session.handle_top:
             return ""
@@ -130,7 +132,7 @@ class Quotas:
         return ""
 
     def is_news(self, why: str, now_ms: int) -> bool:
-        """Somebody was refused: whether the replica's log should tell of it, as it does once in a while."""
+        """Counts a refusal. Returns whether to log it."""
         self.refused[why.partition(" = ")[0]] += 1
         if now_ms - self._told_ms >= TOLD_MS:
             self._told_ms = now_ms
@@ -147,6 +149,6 @@ def _takes(target: Replicated, call: Call) -> bool:
 
 
 def _is_copy(session: Session, call: Call) -> bool:
-    """Whether the state has seen it: then it is answered as it was."""
+    """Whether the call was applied already: then it gets the same answer again."""
     call_slot = session.call_slots.get(call.call_slot)
     return call_slot is not None and call.number <= call_slot.number

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A leader's changes of members: promotes caught-up learners, and refuses what would lose the quorum.
 
-A newcomer's request is in the log, so any leader goes on with it; nothing of it depends on who has asked, or on whether
-he is still there. One change at a time, each a single configuration entry, and none that the members who are there
-could not carry on alone.
+A newcomer's request is in the log, so any leader continues it, whether or not the requester is still there. Changes are
+made one at a time, each by one configuration entry, and only if the reachable members form a new quorum.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ NEAR_ENTRIES: Final = 4096
 """A newcomer that lacks no more than this (one page) votes at once: what is left is there within a few milliseconds."""
 
 SILENT_MS: Final = 1500
-"""A newcomer that was not heard for so long is not there: nobody waits for it, and it is not made a member."""
+"""A newcomer that was not heard for so long counts as absent: it is neither waited for nor promoted."""
 
 ABSENT_MS: Final = 10_000
-"""But one that an operator has asked for ran a moment ago, and may only be starting again: it is awaited so long."""
+"""One that an operator has asked for was running a moment ago, and may only be restarting: it is awaited so long."""
 
 PARTNER_MS: Final = 2000
-"""How long a newcomer that came by itself, and would make the group even, waits for a partner or an operator's word."""
+"""How long a newcomer that joined on its own, and would make the group even, waits for another or for an operator."""
 
 RATE_MS: Final = 500
 """Over at least so long a newcomer's pace is measured."""
@@ -51,7 +50,7 @@ class Learner:
 
     def __init__(self, learning: Learning, now_ms: int) -> None:
         self.learning = learning
-        """What it said last."""
+        """Its last report."""
         self.heard_ms = now_ms
         self.near_since_ms: int | None = None
         self.rate = 0
@@ -61,7 +60,7 @@ class Learner:
         self._from, self._from_ms = learning, now_ms
 
     def heard(self, learning: Learning, now_ms: int) -> None:
-        """It says how far it is."""
+        """Records a report, and updates the rates."""
         self.learning = learning
         self.heard_ms = now_ms
         span_ms = now_ms - self._from_ms
@@ -91,7 +90,7 @@ def _left(missing: int, rate: int) -> str:
 
 
 class Reconfiguration:
-    """One leader's time of changing members. Made anew with each leadership; all that lasts is in the log."""
+    """Changes of members during one leadership. All that outlasts it is in the log."""
 
     def __init__(self, paxos: Consensus, machine: Machine, now_ms: int) -> None:
         self._paxos = paxos
@@ -100,10 +99,10 @@ class Reconfiguration:
         self.learners: dict[int, Learner] = {}
         self._missed_ms: dict[int, int] = {}  # newcomer that was never heard -> since when it is looked for
         self.hindrance = ""
-        """Why newcomers that are near are not made members; "" when nothing is in the way."""
+        """Why caught-up newcomers are not promoted; "" if nothing prevents it."""
 
     def heard(self, source: int, learning: Learning, now_ms: int) -> None:
-        """A newcomer says how far it is."""
+        """Records a newcomer's report."""
         learner = self.learners.get(source)
         if learner is None:
             learner = self.learners[source] = Learner(learning, now_ms)
@@ -116,7 +115,7 @@ class Reconfiguration:
             learner.near_since_ms = now_ms
 
     def is_young(self, now_ms: int) -> bool:
-        """Whether this leader may not have heard all that are there yet."""
+        """Whether this leader may not have heard every live replica yet."""
         return now_ms - self._since_ms < YOUNG_MS
 
     def is_here(self, replica: int, now_ms: int) -> bool:
@@ -127,7 +126,7 @@ class Reconfiguration:
     # --- what comes next
 
     def promote(self, now_ms: int) -> None:
-        """Makes newcomers members, when it is time for that."""
+        """Makes caught-up newcomers members, unless there is a reason to wait."""
         newcomers = self._machine.roster.newcomers
         if not newcomers or self._paxos.changing:
             return
@@ -140,13 +139,15 @@ class Reconfiguration:
         if self.hindrance or not near or self._is_roster_changing():
             return
         if self._paxos.replica not in new and len(self._paxos.configuration.members) > 1:
-            # It is the leader's own place that is taken: another one does it.
+            # The leader itself is being replaced: its successor makes the change.
             self._paxos.hand_over(next(iter(self.successors(new)), None))
         else:
             self.propose(new)
 
     def _is_roster_changing(self) -> bool:
-        """Whether an entry that is not applied yet may dismiss a newcomer: that one ends, and must not be a member."""
+        """Whether an entry that is not applied yet may dismiss a newcomer: that one exits, and must not become a
+        member.
+        """
         for entry in self._paxos.entries_after(self._machine.applied):
             with contextlib.suppress(ProtocolError):
                 if entry.kind == EntryKind.COMMAND and type(codec.decode(entry.value)) in {Admit, Dismiss}:
@@ -158,7 +159,7 @@ class Reconfiguration:
         return self.is_here(replica, now_ms) and self.learners[replica].near_since_ms is not None
 
     def _reason_to_wait(self, near: list[Newcomer], now_ms: int) -> str:
-        """Whom else to wait for, as an even group survives no more losses than one less; "" when for nobody."""
+        """Why to wait for another newcomer, or "". A group of four survives no more failures than one of three."""
         if len(self._with(near)) % 2 or all(newcomer.replaces in self._machine.roster.members for newcomer in near):
             return ""
         ids = {newcomer.id for newcomer in near}
@@ -176,7 +177,7 @@ class Reconfiguration:
         return ""
 
     def _is_expected(self, newcomer: Newcomer, now_ms: int) -> bool:
-        """Whether one that is silent will come all the same."""
+        """Whether a silent newcomer is still awaited."""
         learner = self.learners.get(newcomer.id)
         heard_ms = learner.heard_ms if learner is not None else self._missed_ms.setdefault(newcomer.id, now_ms)
         return newcomer.asked and now_ms - heard_ms < ABSENT_MS
@@ -186,9 +187,9 @@ class Reconfiguration:
         taken: list[int] = []
         for newcomer in near:
             if newcomer.replaces in taken:
-                continue  # two were meant for one place, at the same moment: the first has it
+                continue  # two were admitted to replace one member: the first wins
             if newcomer.replaces not in members and len(members) >= MEMBERS_MAX:
-                continue  # so were these: each was let in while there was room for one
+                continue  # each was admitted while there was room for one
             if newcomer.replaces:
                 taken.append(newcomer.replaces)
             members.pop(newcomer.replaces, None)
@@ -202,7 +203,7 @@ class Reconfiguration:
         return {member.id: member for member in self._paxos.configuration.members if member.id != replica}
 
     def successors(self, new: Iterable[int]) -> list[int]:
-        """Members that are there and will be: one of them may lead."""
+        """The present followers that stay members, and so can take over."""
         return [member for member in sorted(self._paxos.present()) if member in new and member != self._paxos.replica]
 
     def objection(self, new: dict[int, Member], now_ms: int) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The quotas of a session and a namespace, with their reasons. quotas.py judges."""
+"""The quotas of a session and a namespace, with their reasons. quotas.py enforces them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MB: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shares:
-    """What one may take. Refusals name these."""
+    """The limits. A refusal names the field that was reached."""
 
     objects_per_session_max: int = 500_000
     """Objects in use. Half of a namespace's, so that another process finds room."""
@@ -37,7 +37,7 @@ class Shares:
 
     @classmethod
     def of(cls, calls_per_second: int, queued_mb: int) -> Shares:
-        """As an operator chooses them."""
+        """From the server's options."""
         return cls(
             calls_per_second_and_session_max=calls_per_second,
             calls_per_second_and_namespace_max=2 * calls_per_second,

@@ -45,14 +45,14 @@ class SnapshotTaker:
         self.slot = slot
         """Of the newest durable snapshot."""
         self.busy = False
-        """Whether one is being written, or is to be begun, so that another turn is wanted soon."""
+        """Whether one is being written or is due, so that another turn is wanted soon."""
         self._writing: _SnapshotInProgress | None = None
         self._entries = 0
         self._bytes = 0
         self._wanted = False
 
     def want(self) -> None:
-        """Somebody wants one of the state as it is now, however little is new in it."""
+        """Requests a snapshot of the present state, however little has changed."""
         self.busy = self._wanted = True
 
     def applied(self, size: int, entries: int = 1) -> None:
@@ -67,7 +67,7 @@ class SnapshotTaker:
         return self._wanted or self._entries >= ENTRIES or self._bytes >= LOG_BYTES
 
     def restart(self, slot: int) -> None:
-        """The state was exchanged for a snapshot of `slot`; whatever was being written is void."""
+        """The state was replaced by a snapshot of `slot`: abandons the one being written."""
         self.slot = slot
         self.busy = self._wanted
         self._writing = None
@@ -95,7 +95,7 @@ class SnapshotTaker:
 
 
 class SnapshotFetch:
-    """A peer's snapshot on its way here, if one is wanted."""
+    """The fetching of a peer's snapshot."""
 
     def __init__(self) -> None:
         self._source: int | None = None
@@ -106,11 +106,11 @@ class SnapshotFetch:
 
     @property
     def received(self) -> tuple[int, int]:
-        """Bytes of the one on its way: those that are here, and all. (0, 0) when there is none."""
+        """The received and the total bytes of the one being fetched; (0, 0) if there is none."""
         return (0, 0) if self._source is None else (self._offset, self._total)
 
     def want(self, source: int, now_ms: int) -> list[tuple[int, PeerMessage]]:
-        """Only the snapshot of `source` has what is needed next. Said again and again while it is so."""
+        """Only the snapshot of `source` has the next slots. Called repeatedly until it is installed."""
         if self._source is not None and now_ms < self._due_ms:
             return []
         self._source, self._slot, self._offset = source, 0, 0

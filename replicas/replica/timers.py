@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When each of many things wants to be looked at next."""
+"""A heap of timers, at most one for each object."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ __all__ = ["Timers"]
 
 
 class Timers:
-    """By their numbers, when objects want to be woken."""
+    """Wake-up times by object number."""
 
     def __init__(self) -> None:
         self._due: dict[int, int] = {}
-        # Invariant: each item of _due stands in the heap, as (time, number). What else does is out of date.
+        # Invariant: each item of _due is in the heap, as (time, number). Other items of the heap are out of date.
         self._heap: list[tuple[int, int]] = []
         self.next_ms: int | None = None
-        """When the next one is due, which stands first in the heap."""
+        """The earliest time, which is at the top of the heap."""
 
     def set(self, number: int, due_ms: int | None) -> None:
-        """That object wants to be woken then, and at no other time."""
+        """Replaces that object's timer; None cancels it."""
         if due_ms is None:
             self._due.pop(number, None)
         elif self._due.get(number) != due_ms:
@@ -33,7 +33,7 @@ class Timers:
         self.next_ms = self._heap[0][0] if self._heap else None
 
     def take(self, now_ms: int) -> list[int]:
-        """Those that are due, in the order of their times; they are not woken again unless they ask for it."""
+        """Removes and returns the objects that are due, earliest first."""
         taken: list[int] = []
         while self.next_ms is not None and self.next_ms <= now_ms:
             _, number = self._heap[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a group goes on to the newest machine version: by itself, once every member has said that it knows it."""
+"""Upgrades a group to the newest machine version, once every member has reported that it knows it."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from replicas.replica.peer_messages import Ask
 __all__ = ["KNOWS", "VersionUpgrade", "needs_the_newest"]
 
 KNOWS: Final = "objects.knows"
-"""What a follower tells its leader. It has the form of a question, since leaders of all versions bear those."""
+"""A follower's report to its leader. It has the form of a question, since leaders of all versions tolerate those."""
 
 SAY_MS: Final = 250
-"""How often."""
+"""How often it is sent."""
 
 _NEWER: Final = frozenset(
     {"call", "look"} | {name for cls in KINDS.values() for name, one in cls.operations.items() if one.since > 1}
@@ -43,19 +43,19 @@ def needs_the_newest(message: ToReplica) -> bool:
 
 
 class VersionUpgrade:
-    """One replica's part in it."""
+    """One replica's side: a follower reports its version, and a leader makes the change."""
 
     def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
         self._paxos = paxos
         self._submit = submit
         self._heard: dict[int, int] = {}
-        """By replica, when it has said so last. One that is started with older code again stops saying it."""
+        """By replica, the time of its last report. One that is restarted with older code stops reporting."""
         self._say_ms = self._now_ms = 0
         self._offered = 0
         """The slot in which this leader's state is to be adopted; -1: it is too large."""
 
     def knows(self, source: int, *version: object) -> None:
-        """That is the newest version of that replica."""
+        """Records the newest version that a replica knows."""
         if version == (MACHINE_VERSION,):
             self._heard[source] = self._now_ms
 
@@ -84,8 +84,8 @@ class VersionUpgrade:
             output.notices.append(f"all members know machine version {MACHINE_VERSION}: the group goes on to it")
 
     def _is_adopted(self, machine: Machine, output: ReplicaOutput) -> bool:
-        """Calls of users' classes in a log of version 2 are noted, not run, so each replica's state depends on where
-        its snapshot ends. Before they are run, all take the leader's.
+        """Calls of users' classes in a log of version 2 are journalled, not run, so each replica's state depends on
+        where its snapshot ends. Before they are run, all take the leader's.
         """
         if self._offered and self._offered == machine.adopted:
             return True

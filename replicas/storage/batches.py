@@ -1,21 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One batch of the log as sectors, and how one that cannot be read is judged. The only place of the log's layout.
+"""The layout of the log on disk: a batch as sectors, and how an unreadable batch is classified.
 
 A batch is what one sync makes durable. It fills whole sectors, and each sector opens with a stamp that holds the
 batch's number; what is left of them carries, as one stream,
 
     header | records | zeros | header again
 
-The header stands at both ends so that one bad sector cannot take with it what was promised and which slots were
-written. Its mark says which batch was durable before this one was written (one batch at a time is under way, so: the
-one before), and its chain is a hash over the chain before it and all of the batch, so a batch follows one predecessor
-only.
+The header is at both ends, so that one bad sector cannot destroy the promise and the range of slots. Its mark says
+which batch was durable before this one was written (always the previous one, as one is written at a time), and its
+chain is a hash over the chain before it and all of the batch, so a batch follows one predecessor only.
 
-Segments are zeroed before use, so a sector of nothing but zeros is one that no batch has reached. From this follows the
-judgement of a batch that cannot be read:
+Segments are zeroed before use, so a sector of nothing but zeros was never written. That classifies a batch that cannot
+be read:
 
     a later batch exists anywhere      its mark says that this one was durable: rot
-    some sector of it is zeros         it was cut short by the end of the machine, and never acknowledged: torn
+    some sector of it is zeros         it was cut short by a crash, and never acknowledged: torn
     every sector has been written      it may have been acknowledged: doubtful, for the slots its header names
     ... and neither header is left     nobody can say what it promised: rot
 """
@@ -39,7 +38,7 @@ CHAIN_BYTES: Final = 16
 CHAIN_START: Final = bytes(CHAIN_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
-_STAMP_MARK: Final = 0xD7EB << 48  # never zero, so that a stamped sector cannot be taken for an unreached one
+_STAMP_MARK: Final = 0xD7EB << 48  # never zero, so that a stamped sector differs from an unwritten one
 _NUMBER_MAX: Final = (1 << 48) - 1
 
 _MAGIC: Final = b"dtB1"
@@ -48,7 +47,7 @@ _CRC: Final = struct.Struct(">I")
 HEADER_BYTES: Final = _FIELDS.size + CHAIN_BYTES + _CRC.size
 
 BATCH_BYTES_MAX: Final = 1 << 30
-"""More than this was never written: a length above it is damage, not a reason to take memory."""
+"""No batch is larger: a length above this is damage, and must not cause an allocation."""
 
 _ZEROS: Final = bytes(SECTOR)
 _MANY_ZEROS: Final = bytes(128 * SECTOR)
@@ -122,9 +121,7 @@ def encode(
 
 
 def read(data: bytes, position: int) -> Batch | None:
-    """The whole, undamaged batch that begins at `position`, if there is one. Its place in the log is the caller's to
-    check.
-    """
+    """The undamaged batch that begins at `position`, if there is one. The caller checks its place in the log."""
     header = header_at(data, position)
     if header is None:
         return None
@@ -155,12 +152,12 @@ def trailer_at(data: bytes, position: int) -> Header | None:
 
 
 def is_blank(data: bytes, position: int) -> bool:
-    """Whether no batch has reached the sector at `position`."""
+    """Whether the sector at `position` was never written."""
     return data[position : position + SECTOR] == _ZEROS
 
 
 def reached(data: bytes, begin: int = 0) -> list[int]:
-    """Where sectors are that hold anything, from `begin` on. Most of a log's last file holds nothing."""
+    """The positions of the sectors that are not blank, from `begin` on. Most of a log's last file is blank."""
     found: list[int] = []
     for many in range(begin, len(data), len(_MANY_ZEROS)):
         if not data.startswith(_MANY_ZEROS, many):
@@ -172,7 +169,7 @@ def reached(data: bytes, begin: int = 0) -> list[int]:
 def stamp_at(data: bytes, position: int) -> int:
     """The batch's number that the sector at `position` is stamped with; 0 if that is no stamp.
 
-    Stamps are ours alone: no value of a user's, whatever it looks like, ever reaches these bytes.
+    User data is never written to these bytes, so it cannot imitate a stamp.
     """
     (stamp,) = _STAMP.unpack_from(data, position)
     number: int = stamp & _NUMBER_MAX
@@ -180,23 +177,21 @@ def stamp_at(data: bytes, position: int) -> int:
 
 
 def judge(data: bytes, position: int, number: int) -> tuple[Verdict, Header | None]:
-    """What batch `number`, which should begin at `position` and cannot be read, was. Nothing later than it exists."""
+    """Classifies batch `number`, which should begin at `position` and cannot be read. No later one exists."""
     header = _surviving_header(data, position, number)
     if header is not None:
         end = position + header.sectors * SECTOR
         torn = any(is_blank(data, at) for at in range(position, end, SECTOR))
         return (Verdict.TORN if torn else Verdict.DOUBTFUL), header
-    # With its first sector unreached it is torn wherever it ended. Else its last one must be there, and is not to be
-    # found: either it is unreached, and the first is damaged besides, or both are damaged; what was promised is lost in
-    # both.
+    # If its first sector is blank it is torn, wherever it ended. Otherwise the first is damaged, and the last is blank
+    # or damaged too: either way the promise is lost.
     return (Verdict.TORN if is_blank(data, position) else Verdict.ROT), None
 
 
 def salvage(data: bytes, position: int, header: Header) -> bytes:
     """The body of a batch that is damaged, up to the first sector that is not its own.
 
-    Its records vouch for themselves, one by one, but not for their place: in another batch's sector stands what a slot
-    held before.
+    A record's checksum does not cover its position, and another batch's sector may hold an older value of a slot.
     """
     starts = range(position, position + header.sectors * SECTOR, SECTOR)
     own = itertools.takewhile(lambda at: stamp_at(data, at) == header.number, starts)
@@ -208,7 +203,7 @@ def _surviving_header(data: bytes, position: int, number: int) -> Header | None:
     header = header_at(data, position)
     if header is not None and header.number == number and position + header.sectors * SECTOR <= len(data):
         return header
-    # Backwards: whatever a user's value looks like, the batch's true end is the last thing that was written.
+    # Backwards: user data may imitate a header, but the real trailer is the last thing that was written.
     for at in range(len(data) - SECTOR, position - 1, -SECTOR):
         header = trailer_at(data, at)
         if header is not None and header.number == number and at + SECTOR - header.sectors * SECTOR == position:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes past the system's cache, durable when they return: one call instead of two, in a tenth less time.
+"""Direct writes (O_DIRECT and O_DSYNC), durable when they return: one system call instead of two, a tenth faster.
 
-It is what databases do with their logs, and only as good as the file system's word. Linux takes the flags for any that
-knows direct writes, and 9p and FUSE may not keep what they promise; so those are named that do.
+Databases write their logs this way, and it is only as safe as the file system. Linux accepts the flags for any that
+supports direct I/O, but 9p and FUSE may not honour them, so only those in `TRUSTED` are used.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["DirectWriter", "direct_writer"]
 TRUSTED: Final = frozenset({"ext4", "xfs"})
 
 ROOM_BYTES: Final = 64 * 1024
-"""What one write takes at most. Larger batches are rare, and their time goes elsewhere."""
+"""The largest direct write. Larger batches are rare, and spend their time elsewhere."""
 
 
 class DirectWriter:
@@ -30,11 +30,11 @@ class DirectWriter:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._room = mmap.mmap(-1, ROOM_BYTES)  # the device reads from there, and wants it to begin with a page
+        self._room = mmap.mmap(-1, ROOM_BYTES)  # direct I/O needs a page-aligned buffer
         self._view = memoryview(self._room)
 
     def write(self, offset: int, data: bytes) -> bool:
-        """Whether `data` is there, and durable. False: it has to be written in another way."""
+        """Whether `data` was written and is durable. If not, the caller must write it in another way."""
         size = len(data)
         if size > ROOM_BYTES or self._descriptor < 0:
             return False
@@ -48,14 +48,13 @@ class DirectWriter:
             return False
 
     def close(self) -> None:
-        """No more goes this way."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
 
 def direct_writer(descriptor: int) -> DirectWriter:
-    """One for that open file; it writes nothing where such writes cannot be, or are not known to keep their promise."""
+    """A writer for that open file. It declines every write where direct I/O is unavailable or not trusted."""
     found = -1
     with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
         if hasattr(os, "O_DIRECT") and _file_system(os.fstat(descriptor).st_dev) in TRUSTED:
@@ -65,7 +64,7 @@ def direct_writer(descriptor: int) -> DirectWriter:
 
 @cache
 def _file_system(device: int) -> str:
-    """What kind the device has; "" when nobody says. (A line of that file is explained in proc_pid_mountinfo(5).)"""
+    """The type of the device's file system; "" if unknown. See proc_pid_mountinfo(5) for the format."""
     wanted = f"{os.major(device)}:{os.minor(device)}"
     for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
         about, _, rest = line.partition(" - ")

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The real disk: one directory, locked, behind the few operations that storage asks for. It knows nothing of what it
-stores.
+"""The real disk: one locked directory, with the few file operations that storage needs.
 
-Errors of an open directory leave here as `OSError`; storage turns them into the end of the process. Only what somebody
-who starts a server can mend (no such place, not ours to write, in use) is refused here, in one sentence.
+Errors in an open directory are raised as `OSError`, and storage turns them into a fatal error. Only what an operator
+can fix at the start (no such path, not writable, in use) is refused here, in one sentence.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from replicas.storage.files import StorageLocked, StorageRefused, advice
 __all__ = ["LOCK_NAME", "Directory", "DirectoryFile"]
 
 LOCK_NAME: Final = "lock"
-"""Stays behind when the server has ended: it is the lock on it that counts, and the pid inside is for people."""
+"""The file stays when the server exits: only the lock on it counts, and the pid inside is for people."""
 
 
 def _sync_fully(descriptor: int) -> None:
@@ -39,7 +38,7 @@ class DirectoryFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._direct: DirectWriter | None = None  # made for the first who needs it
+        self._direct: DirectWriter | None = None  # opened on first use
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size

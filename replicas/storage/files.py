@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What storage asks of a disk, and the errors it answers with. The only file operations that the package uses.
+"""The `Disk` and `File` protocols, the errors of storage, and the fuse that stops all I/O after a failure.
 
 A disk is one flat directory of named files. Two things implement it: `disk.Directory`, the real one, and the
 simulator's, which loses, tears and reorders whatever was not synced. The contract is what POSIX promises and no more: a
@@ -19,11 +19,11 @@ SECTOR: Final = 512
 
 
 class StorageError(Exception):
-    """The root of what storage raises."""
+    """The base class of storage's errors."""
 
 
 class StorageRefused(StorageError):
-    """The directory cannot be opened; the message is one sentence for whoever started the server."""
+    """The directory cannot be opened; the message is one sentence for the operator."""
 
 
 class StorageLocked(StorageRefused):
@@ -31,8 +31,8 @@ class StorageLocked(StorageRefused):
 
 
 class StorageFailed(StorageError):
-    """A write or a sync failed, or was asked for after one had. Nothing is known about the disk now: the process
-    must end.
+    """A write or a sync failed, or was asked for after one had. Nothing is known about the disk now: the process must
+    exit.
     """
 
 
@@ -41,7 +41,7 @@ class SnapshotDamaged(StorageError):
 
 
 def advice(error: OSError, place: str) -> str:
-    """The end of a sentence about that error, where it is plain what to do."""
+    """What to do about that error, as the end of a sentence; "" where it is not obvious."""
     is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
     return f": make room where {place} is, without touching what is in it, and start it again" if is_full else ""
 
@@ -66,7 +66,7 @@ class File(Protocol):
         """Returns when all that was written is durable, the file's size included."""
 
     def forget_cached(self) -> None:
-        """Lets later reads come from the device, as far as the system can be asked for it.
+        """Drops the file from the page cache where the system allows it, so that later reads come from the device.
 
         What was written and not synced yet stays readable. A read-back should not ask a cache, and after a sync that
         failed the cache shows what the device never got.
@@ -80,7 +80,7 @@ class Disk(Protocol):
 
     @property
     def name(self) -> str:
-        """What people call it: its path."""
+        """Its path, for messages."""
 
     def lock(self) -> None:
         """Keeps other processes out until `close`. Raises `StorageLocked`, or `StorageRefused`, and is closed then."""
@@ -91,10 +91,10 @@ class Disk(Protocol):
     def open(self, name: str) -> File: ...
 
     def create(self, name: str) -> File:
-        """A new, empty file; what stood under that name is emptied."""
+        """A new, empty file. An existing one is truncated."""
 
     def rename(self, old: str, new: str) -> None:
-        """At once, replacing what stood under the new name."""
+        """Atomically, replacing any file of the new name."""
 
     def remove(self, name: str) -> None: ...
 
@@ -102,17 +102,16 @@ class Disk(Protocol):
         """Returns when the names are durable."""
 
     def close(self) -> None:
-        """Lets go of the lock."""
+        """Releases the lock."""
 
 
 class Fuse:
-    """Lets everything through until the first failure, and then nothing: a sync that failed once must not be asked
-    again.
+    """Allows I/O until the first failure, and none after it: a failed sync must never be retried.
 
-    (A second sync of the same file may well succeed, because the system has forgotten what it could not write.)
+    A second sync of the same file may well succeed, because the kernel has dropped the pages that it could not write.
 
     Args:
-        place: the disk's name, for whoever has to look after it.
+        place: the disk's name, for error messages.
 
     """
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who a directory is: one small file, replaced as a whole, so it says the old or the new and never something between.
+"""A directory's identity: one small file that is replaced atomically.
 
     "dthreads" | format version | length | CRC32 of the payload | payload: msgpack (incarnation, formation)
 

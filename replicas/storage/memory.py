@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""MemoryStorage: Storage's interface without a disk. What a replica promised is gone with its process.
+"""Storage without a disk, for `--memory` and `--database`. What a replica promised is gone with its process.
 
 Only the newest snapshot is kept, since a peer may ask for it. A group of such replicas keeps its state as long as a
 majority of them lives at any moment, and a replica that was restarted is an empty one: it takes part again only under a
@@ -58,7 +58,7 @@ class MemoryStorage:
         return iter((self._contents,))
 
     def install(self, header: SnapshotHeader, contents: bytes) -> None:
-        """For the writer: this is the snapshot now, unless a newer one is."""
+        """Called by the writer. Ignored if a newer snapshot is there."""
         if self.snapshot is None or self.snapshot.slot < header.slot:
             self.snapshot, self._contents = header, contents
 

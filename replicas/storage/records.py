@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One record of the log, to bytes and back. Which record counts, and whether a batch of them is whole, is decided
-elsewhere.
+"""Encodes and decodes one record of the log.
 
     length of value | CRC32 of all else | type | entry kind | slot | ballot | value
 
-A promise is no record: it stands in every batch's header (twice), so the newest batch alone tells what was promised.
+A promise is not a record: it is in every batch's header (twice), so the newest batch alone tells what was promised.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ def encode_doubtful(record: Doubtful) -> bytes:
 
 
 def decode_all(body: bytes) -> Iterator[Stored]:
-    """The records of a body, up to its end or the first one that is damaged: beyond that even lengths mean nothing."""
+    """The records of a body, up to its end or to the first damaged one, after which no length can be trusted."""
     position = 0
     while position + HEAD_BYTES <= len(body):
         length, type_, kind, slot, round_, replica = _HEAD.unpack_from(body, position)

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the log at the start, and finds a torn tail or damage. It changes nothing on the disk; repair.py does.
+"""Reads the log at startup, and detects a torn tail or damage. It changes nothing on the disk; repair.py does.
 
-Reading follows the batches by number and chain, from segment to segment, to the first that cannot be read; what that
-one was is judged in batches.py. A segment may end early: the log goes on wherever a later one opens with the batch that
-is wanted.
+It follows the batches by number and chain, from segment to segment, up to the first that cannot be read, which
+batches.py classifies. A segment may end early: the log continues in the later one that begins with the next batch.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ FIRST_INDEX: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """The doubtful last batch: the segment it stands in, the header that survived of it, and what its slots come to."""
+    """A doubtful last batch: its segment, its surviving header, and which of its slots are saved or in doubt."""
 
     index: int
     header: Header
@@ -52,10 +51,10 @@ class LogState:
     entries: dict[int, Entry] = field(default_factory=dict)
     doubtful: set[int] = field(default_factory=set)
     last_batch: tuple[int, bytes] = (0, b"")
-    """Where the last whole batch stands in its segment, and its sectors: its sync may never have come to an end."""
+    """The position of the last whole batch in its segment, and its sectors: its sync may never have completed."""
     lost: Lost | None = None
     rot: str | None = None
-    """What is rotten, as the end of a sentence."""
+    """What is damaged, as the end of a sentence."""
 
     @property
     def last(self) -> int:
@@ -63,7 +62,7 @@ class LogState:
         return max(self.entries.keys() | self.doubtful, default=self.floor)
 
     def keep(self, header: Header, records: Iterator[Stored]) -> set[int]:
-        """Takes over what a batch says; returns the slots that its records tell of."""
+        """Applies a batch. Returns the slots that its records cover."""
         told: set[int] = set()
         self.promised = max(self.promised, header.promised)
         self.chosen = max(self.chosen, header.chosen)
@@ -131,11 +130,11 @@ class _Reader:
         self._judge_end(index, data)
 
     def _pass_replaced(self, index: int, data: bytes) -> tuple[int, bytes]:
-        """The first segment that counts. A doubtful batch may have opened its segment, and was replaced by the one that
-        opens the next (repair.py); when a drop of old segments was cut short, just that one can be the oldest.
+        """The first segment that counts. A doubtful batch at the start of a segment is replaced by one at the start of
+        the next (repair.py). If dropping old segments was interrupted, the replaced segment can be the oldest.
 
-        It is known by what has survived of its header, and holds nothing but sectors of that number. One that is
-        damaged and counts holds lower numbers than the next.
+        It is recognised by its surviving header, and by holding only sectors of that number. A damaged segment that
+        does count holds lower numbers than the next.
         """
         while self._rest and batches.read(data, 0) is None:
             following = load_segment(self._disk, self._rest[0])
@@ -153,8 +152,8 @@ class _Reader:
         return index, data
 
     def _holds_older(self, data: bytes) -> bool:
-        """Whether batches follow that are older than the last before them: then a later one stands at the beginning.
-        An older sector within the batch that comes next has damaged that one alone, and it was replaced.
+        """Whether older batches follow the last one read, which means that a later one was misplaced at the beginning.
+        An older sector inside the next batch has damaged only that batch, which was replaced.
         """
         state = self._state
         _, header = batches.judge(data, state.position, state.number + 1)
@@ -188,7 +187,7 @@ class _Reader:
     def _find_continuation(self) -> tuple[int, bytes] | None:
         """The later segment that opens with the batch we want, if there is one.
 
-        What is passed over holds a last batch that was doubtful, and was replaced; it is dropped in its turn.
+        A skipped segment holds a doubtful last batch that was replaced; it is dropped in its turn.
         """
         for skipped, index in enumerate(self._rest):
             data = load_segment(self._disk, index)
@@ -200,7 +199,7 @@ class _Reader:
         return None
 
     def _judge_end(self, index: int, data: bytes) -> None:
-        """Judges the batch that was wanted and not found. It may stand where the log ends, or open a later segment."""
+        """Classifies the next batch, which was not found. It may be at the end of the log, or begin a later segment."""
         state = self._state
         wanted = state.number + 1
         reached: tuple[int, bytes, int] | None = None
@@ -234,8 +233,7 @@ class _Reader:
             yield later, load_segment(self._disk, later), 0
 
     def _salvage(self, index: int, header: Header, body: bytes) -> Lost:
-        # Each slot stands in a batch at most once, so a record that is whole is the slot's last word whatever follows
-        # it.
+        # A slot occurs at most once in a batch, so an intact record is that slot's latest, whatever follows it.
         state = self._state
         told = state.keep(header, decode_all(body))
         slots = range(header.first, header.last + 1) if header.last else range(0)

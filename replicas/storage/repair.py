@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mends the end of a log that was read, so that it can be added to. The only writing that is not append, drop or
-snapshot.
+"""Repairs the end of a recovered log, so that it can be appended to.
 
-What was read is made durable first: the process before this one may have ended between the write and the end of the
-sync, and a sync that failed can have left the system believing that the disk has what it has not.
+What was read is first made durable: the previous process may have died between the write and the end of the sync, and
+after a failed sync the kernel may believe that the disk has data which it does not.
 
-A torn end is zeroed again, so that "zeros" goes on meaning "unreached". A doubtful batch is left where it stands: a new
-segment opens with a batch of the same number, which holds what can be saved of it and says which slots are in doubt,
-and the log goes on there. Either can be cut short anywhere, and is then simply done anew at the next start.
+A torn tail is zeroed again, so that zeros still mean "never written". A doubtful batch stays where it is: a new segment
+begins with a batch of the same number, which holds what could be salvaged and names the doubtful slots, and the log
+continues there. Either repair can be interrupted anywhere, and is then repeated at the next start.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from replicas.storage.segments import Segment, SegmentMaker, segment_indexes, se
 
 
 def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
-    """Makes `state` true of the disk. Returns the segment to append to and the maker of the next."""
+    """Makes the disk match `state`. Returns the segment to append to, and the maker of the next."""
     assert state.rot is None
     segment = state.segments[-1]
     file = disk.open(segment.name)
@@ -40,7 +39,7 @@ def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, Segme
 
 
 def _blank(file: File, position: int) -> None:
-    """Zeroes again whatever was reached from `position` on."""
+    """Zeroes whatever was written from `position` on."""
     data = file.read(position, file.size() - position)
     sectors = batches.reached(data)
     for at in sectors:
@@ -63,7 +62,7 @@ def _maker_after(disk: Disk, segment: Segment, segment_bytes: int) -> SegmentMak
 
 
 def _remove_after(disk: Disk, index: int) -> None:
-    """Removes the later segments, the youngest first and each for good, so that no gap can ever appear."""
+    """Removes the later segments, newest first and each durably, so that a crash cannot leave a gap."""
     for later in reversed(segment_indexes(disk.names())):
         if later > index:
             disk.remove(segment_name(later))

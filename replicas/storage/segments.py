@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The log's files: named by their index, made ahead and zeroed to their full size, and removed from the oldest on.
+"""The log's segment files: named by index, preallocated and zeroed, and removed oldest first.
 
-A segment gets its name only when all of it is zeroed and durable, so a named segment never grows under the log's
-writes, and a write inside it changes no metadata. What stands in it is the business of others.
+A segment gets its name only when all of it is zeroed and durable, so a write to the log never grows a file or changes
+its metadata.
 """
 
 from __future__ import annotations
@@ -15,14 +15,12 @@ from typing import Final
 from replicas.storage.files import SECTOR, Disk, File
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
-"""The size of a segment, where nobody says otherwise: large enough that making one is rare, small enough to read in
-one piece.
-"""
+"""The default size: large enough that making a segment is rare, small enough to read in one piece."""
 
 SEGMENT_BYTES_MIN: Final = 8 * SECTOR
 
 ZEROING_SLICE_BYTES: Final = 256 * 1024
-"""How much is zeroed and synced in one step: a millisecond or two in which a batch's sync may have to stand in line."""
+"""How much is zeroed and synced in one step: a batch's sync may have to wait for it, for a millisecond or two."""
 
 SEGMENT_ASIDE: Final = "log.next"
 _NAME: Final = re.compile(r"log-(\d{10})")
@@ -30,9 +28,7 @@ _NAME: Final = re.compile(r"log-(\d{10})")
 
 @dataclass(slots=True)
 class Segment:
-    """A file of the log. `last_slot` is the highest slot that any batch in it writes; it may go when a snapshot
-    covers that.
-    """
+    """A file of the log. It can be dropped once a snapshot covers `last_slot`, the highest slot written in it."""
 
     index: int
     size: int
@@ -70,7 +66,7 @@ class SegmentMaker:
         self._ready = False
 
     def adopt(self, file: File) -> None:
-        """A whole segment of this maker's index was found on the disk, unused."""
+        """Reuses a complete, unused segment of this maker's index that was found on the disk."""
         assert self._file is None
         self._file, self._zeroed, self._ready = file, file.size() // SECTOR * SECTOR, True
 
@@ -86,11 +82,11 @@ class SegmentMaker:
         with self._making:
             size = max(self._size, -(-bytes_needed // SECTOR) * SECTOR)
             if self._ready and self._zeroed < size:
-                # Too small for this batch. What has its name never grows, so it loses it until it is whole again.
+                # Too small for this batch. A named segment never grows, so it is renamed until it is complete again.
                 self._disk.rename(segment_name(self._index), SEGMENT_ASIDE)
                 self._ready = False
             while not self._ready:
-                self._slice(size, size)  # nobody's sync stands in line behind one who waits for all of it
+                self._slice(size, size)  # in one slice: the only sync that could be delayed is the caller's
             assert self._file is not None
             taken = Segment(self._index, self._zeroed), self._file
             self._index += 1
@@ -98,7 +94,7 @@ class SegmentMaker:
             return taken
 
     def close(self) -> None:
-        """Of a slice that is under way on a disk that hangs, the end of the process lets go."""
+        """Does not wait for a slice under way, as the disk may hang: the process's exit closes that file."""
         if self._making.acquire(blocking=False):
             if self._file is not None:
                 self._file.close()

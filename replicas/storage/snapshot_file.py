@@ -3,7 +3,7 @@
 
     contents | header | length of the header | CRC32 of the header | magic
 
-The header stands at the end since the contents' size and checksum are known only then. A new snapshot is written aside,
+The header is at the end since the contents' size and checksum are known only then. A new snapshot is written aside,
 synced, read back against its checksum, renamed over the one before, and the directory synced; the one before stays
 until then.
 """
@@ -29,7 +29,7 @@ SNAPSHOT_RECEIVED: Final = "snapshot.received"
 
 CHECKSUM_BYTES: Final = 16
 SYNC_SLICE_BYTES: Final = 1024 * 1024
-"""So much is written before it is synced, and so much is read back at once: a few milliseconds of anybody's time."""
+"""How much is written between two syncs, and read back in one step: a few milliseconds' work."""
 
 HEADER_BYTES_MAX: Final = 1 << 20
 """A configuration of seven members takes less than a kilobyte."""
@@ -39,9 +39,7 @@ _MAGIC: Final = b"dtsnap02"
 
 
 class SnapshotHeader(NamedTuple):
-    """What a snapshot is of. `size` and `checksum`, of its contents, are filled in by the storage that writes it
-    first.
-    """
+    """Describes a snapshot. The storage that first writes it fills in `size` and `checksum` of its contents."""
 
     slot: int
     configuration: Configuration
@@ -51,8 +49,8 @@ class SnapshotHeader(NamedTuple):
     digest: bytes
     """The machine's own digest of its state."""
     promised: Ballot = NO_BALLOT
-    """At or above every ballot under which slots up to `slot` were chosen. Whoever starts from this snapshot promises
-    it: those slots count as accepted, which no leader with a lower ballot may hear.
+    """At or above every ballot under which slots up to `slot` were chosen. A replica that starts from this snapshot
+    promises it: those slots count as accepted, which must not be reported to a leader with a lower ballot.
     """
     size: int = 0
     checksum: bytes = b""
@@ -113,14 +111,14 @@ class Snapshots:
         return None
 
     def read(self, offset: int, length: int) -> bytes:
-        """A part of the contents; fewer bytes, at last none, at the end."""
+        """A part of the contents; shorter or empty at the end."""
         with self._reading, self.fuse.guarding("Reading the snapshot"):
             assert self.header is not None
             assert self._file is not None
             return self._file.read(offset, max(0, min(length, self.header.size - offset)))
 
     def whole(self) -> Iterator[bytes]:
-        """All that the present snapshot holds, part by part, whichever takes its place before the end."""
+        """The contents of the present snapshot in parts, even if another one replaces it meanwhile."""
         with self.fuse.guarding("Reading the snapshot"), closing(self.disk.open(SNAPSHOT_NAME)) as file:
             header = _read_header(file)
             assert header is not None, "it was read back before it got this name"
@@ -137,7 +135,7 @@ class Snapshots:
             before.close()
 
     def close(self) -> None:
-        """Of a read that is under way on a disk that hangs, the end of the process lets go."""
+        """Does not wait for a read under way, as the disk may hang: the process's exit closes that file."""
         if self._reading.acquire(blocking=False):
             if self._file is not None:
                 self._file.close()
@@ -168,7 +166,7 @@ class SnapshotWriter:
             self._file = self._disk.create(self._aside)
 
     def write(self, chunk: bytes) -> None:
-        """Adds this to the contents. Of a received one, more than was announced is refused before it is written."""
+        """Appends to the contents. A received snapshot that exceeds its announced size is refused."""
         assert self._closing is None
         assert not self._done
         if self._received and self.offset + len(chunk) > self._header.size:
@@ -200,9 +198,7 @@ class SnapshotWriter:
         return not self._done
 
     def finish(self) -> SnapshotHeader:
-        """All that `advance` does. Returns the header of what is the durable snapshot then: this one, or a newer
-        one.
-        """
+        """Does all slices of `advance`. Returns the header of the durable snapshot: this one, or a newer one."""
         while self.advance():
             pass
         header = self._snapshots.header
@@ -210,7 +206,7 @@ class SnapshotWriter:
         return header
 
     def abort(self) -> None:
-        """Gives it up; nothing was changed. Allowed at any time, also when all is done."""
+        """Discards it, and leaves the durable snapshot as it was. Allowed at any time, also after the end."""
         if not self._done:
             self._done = True
             with self._fuse.guarding("Giving up a snapshot"):

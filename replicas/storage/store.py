@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Storage: one interface to a replica's log, snapshot and identity. What opening a directory finds is decided here.
+"""Storage: one interface to a replica's log, snapshot and identity. It recovers them when a directory is opened.
 
-Everything blocks and nothing starts a thread: who calls decides where. Allowed at the same time: one `sync`;
-one `prepare`; one snapshot being written and one being received; `read_snapshot`.
+Everything blocks and nothing starts a thread: the caller chooses the threads. Allowed at the same time: one `sync`; one
+`prepare`; one snapshot being written and one being received; `read_snapshot`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Recovered(NamedTuple):
     """What was found when the directory was opened."""
 
     durable: Durable
-    """What consensus starts from. Its entries are let go of here once the next snapshot is durable."""
+    """What consensus starts from. Cleared once the next snapshot is durable, to free its entries."""
     rot: str | None
     """One sentence, when something that was durable is damaged or gone. Such a replica must not promise or accept: only
     `recovered` and what of the snapshot can be read may be used, and `sync` fails."""
@@ -74,7 +74,7 @@ class Storage:
     # --- identity -------------------------------------------------------------------------------------------------
 
     def format(self, incarnation: bytes) -> None:
-        """Makes an empty directory a replica's; `incarnation` is random and new."""
+        """Initialises an empty directory; `incarnation` is random and new."""
         assert self.identity is None
         assert incarnation
         with self._fuse.guarding("Making the first files"):
@@ -83,7 +83,7 @@ class Storage:
             self._open_log(read_log(self._disk, segment_indexes(self._disk.names()), 0))
 
     def form(self, formation: bytes) -> None:
-        """Keeps what this replica is in its group: opaque here. Durable on return, the old or the new at any moment."""
+        """Stores what this replica is in its group, which is opaque here. Atomic, and durable on return."""
         assert self.identity is not None
         with self._fuse.guarding("Writing the identity"):
             self._write_identity(self.identity._replace(formation=formation))
@@ -97,9 +97,7 @@ class Storage:
         (self._log or self._open()).sync(records)
 
     def prepare(self) -> bool:
-        """A slice of making the log's next segment, so that no `sync` has to. True while more is to do; cheap when
-        nothing is.
-        """
+        """Does a slice of preallocating the next segment, so that no `sync` has to. True while more is to do."""
         return self._open().prepare()
 
     @property
@@ -109,7 +107,7 @@ class Storage:
 
     @property
     def log_bytes(self) -> int:
-        """What the log holds on the disk: a reason to make a snapshot when it grows."""
+        """The size of the log on the disk, without preallocated space."""
         return self._log.used_bytes if self._log is not None else 0
 
     # --- snapshots ------------------------------------------------------------------------------------------------
@@ -120,19 +118,19 @@ class Storage:
         return self._snapshots.header
 
     def begin_snapshot(self, header: SnapshotHeader) -> SnapshotWriter:
-        """A snapshot of our own; `size` and `checksum` of the header are left to us. One at a time."""
+        """Begins a snapshot of our own, one at a time. The header's `size` and `checksum` are filled in here."""
         self._open()
         return SnapshotWriter(self._snapshots, header, received=False)
 
     def receive_snapshot(self, header: SnapshotHeader) -> SnapshotWriter:
-        """A peer's snapshot, with the peer's header. One at a time; one cut off is aborted, or just begun anew.
+        """A peer's snapshot, with the peer's header. One at a time; an interrupted one is aborted, or just begun again.
 
         When it is finished, the promise and every accepted entry above its slot are still there.
         """
         self._open()
         former = self._snapshots.header
         if former is not None:
-            # What the former one made us promise may stand nowhere else yet.
+            # The former snapshot's promise may not be recorded anywhere else yet.
             header = header._replace(promised=max(header.promised, former.promised))
         return SnapshotWriter(self._snapshots, header, received=True)
 
@@ -141,11 +139,11 @@ class Storage:
         return self._snapshots.read(offset, length)
 
     def whole_snapshot(self) -> Iterator[bytes]:
-        """The contents of the durable snapshot, all of one, whichever takes its place meanwhile."""
+        """The contents of the durable snapshot in parts, even if another one replaces it meanwhile."""
         return self._snapshots.whole()
 
     def close(self) -> None:
-        """Lets go of the directory. Writes nothing: what was not synced was not promised to anybody."""
+        """Releases the directory. Writes nothing: what was not synced was never acknowledged."""
         if self._log is not None:
             self._log.close()
             self._log = None
@@ -167,7 +165,7 @@ class Storage:
             return
         self.identity = read_identity(self._disk)
         self._remove_asides(names)
-        # What a process before this one renamed must not turn out, after a power cut, not to have happened.
+        # A rename by the previous process must not be undone by a later power cut.
         self._disk.sync()
         rot = self._snapshots.load() if SNAPSHOT_NAME in names else None
         header = self._snapshots.header
@@ -228,7 +226,7 @@ class Storage:
     # --- after a snapshot -----------------------------------------------------------------------------------------
 
     def _installed(self, header: SnapshotHeader) -> Iterator[None]:
-        # What was recovered has long been taken over, or is covered now; kept here it would only fill memory.
+        # The recovered entries have long been taken over, or are covered by the snapshot: free their memory.
         self.recovered = self.recovered._replace(durable=Durable())
         yield from self._drop_segments(header)
 
@@ -251,11 +249,11 @@ def _durable(state: LogState, header: SnapshotHeader | None) -> tuple[Durable, s
             entry = Entry(slot, NO_BALLOT, EntryKind.NOOP, b"")
         entries.append(entry)
     if header is None and state.segments[0].index != FIRST_INDEX:
-        # Segments are dropped only below a snapshot; without a slot above it, nothing else in the log misses it.
+        # Segments are dropped only below a snapshot. With no entry above it, no other check notices that it is gone.
         return Durable(), "its snapshot is gone, and the log that it replaced"
     while entries and entries[-1].slot not in state.entries:
-        entries.pop()  # doubtful to the end: there is nothing to keep a place for
-    # A doubtful slot's chosen value is not to be had any more, so what is known to be chosen ends before it.
+        entries.pop()  # trailing doubtful slots need no placeholder
+    # A doubtful slot's value is lost, so the floor must stay below it.
     chosen = min(
         state.chosen, min(state.doubtful, default=state.chosen + 1) - 1, entries[-1].slot if entries else floor
     )

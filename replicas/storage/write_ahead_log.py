@@ -18,7 +18,7 @@ from replicas.storage.repair import repair
 
 
 class WriteAheadLog:
-    """An open log. `state` is what recovery read; its end is mended here, and it is not used afterwards."""
+    """An open log. `state` is what recovery has read; its end is repaired here, and it is not used afterwards."""
 
     def __init__(self, disk: Disk, state: LogState, fuse: Fuse, segment_bytes: int) -> None:
         self._disk = disk
@@ -43,7 +43,7 @@ class WriteAheadLog:
 
     @property
     def used_bytes(self) -> int:
-        """What the log has written and not dropped: with the entries' count, a reason to make a snapshot."""
+        """The bytes written to the segments that have not been dropped."""
         with self._lock:
             return sum(segment.used for segment in self._segments)
 
@@ -108,7 +108,7 @@ class WriteAheadLog:
             oldest = self._segments.pop(0)
         with self._fuse.guarding("Dropping a segment of the log"):
             self._disk.remove(oldest.name)
-            # For good, before the next one goes: after a power cut a gap between segments would look like a loss.
+            # Durably, before the next one goes: after a power cut a gap between segments would look like a loss.
             self._disk.sync()
         return True
 
