@@ -103,6 +103,9 @@ class Executor:
     ) -> None:
         self._propose, self._tell, self._answer = propose, tell, answer
         self.now_ms = 0
+        self.ahead_ms = 0
+        """How far `now_ms` is ahead of the replica's monotonic clock."""
+        self._logged_ahead_ms = 0  # the most that a time in the log was ahead of that clock
         self.alarms = Timers()
         self._idle = Timers()
         """When to check whether an object still needs its host. These cause no wake-up."""
@@ -113,6 +116,12 @@ class Executor:
         self._hosts: dict[int, _Host] = {}
         self._open: dict[tuple[str, ...], _Host] = {}
         """By environment, the host that takes more objects."""
+
+    def set_clock(self, monotonic_ms: int, wall_ms: int, logged_ms: int) -> None:
+        """`now_ms` never goes back, whether the wall clock is set back or an earlier leader's was ahead."""
+        self._logged_ahead_ms = max(self._logged_ahead_ms, logged_ms - monotonic_ms)
+        self.now_ms = max(self.now_ms, wall_ms, monotonic_ms + self._logged_ahead_ms)
+        self.ahead_ms = self.now_ms - monotonic_ms
 
     # --- changes of role
 
