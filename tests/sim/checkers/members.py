@@ -240,7 +240,7 @@ class Members:
     def overhear(self, program: MovingProgram, core: Replica) -> None:
         """Whatever this replica answers to operators, and proposes for them, from now on."""
         members = core._members
-        reign, reconfigure = members.reign, core.paxos.reconfigure
+        reign, reconfigure = members.start_leading, core.paxos.reconfigure
 
         def reigns(now_ms: int) -> None:
             reign(now_ms)
@@ -269,7 +269,7 @@ class Members:
                     strike(program.node)
             return slot
 
-        members.reign, core.paxos.reconfigure = reigns, proposes  # type: ignore[method-assign]
+        members.start_leading, core.paxos.reconfigure = reigns, proposes  # type: ignore[method-assign]
 
     def _reported(self, core: Replica, verb: str, arguments: tuple[Any, ...], value: dict[str, Any]) -> None:
         """An operator is told that it is so: by then it is so for ever, whoever is lost."""
