@@ -12,6 +12,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.codec import pack_state
@@ -153,7 +154,7 @@ class AuditCursor:
 
     def next(self, machine: Machine, piece: int = PIECE) -> Audit:
         """The next piece. What has ended since the round began is skipped; what has come is there in the next round."""
-        return Audit(tuple(self._next_sessions(machine, piece)), tuple(self._next_objects(machine, piece)))
+        return Audit(tuple(self._next_sessions(machine, piece)), self._next_objects(machine, piece))
 
     def _next_sessions(self, machine: Machine, piece: int) -> Iterator[tuple[int, tuple[int, ...]]]:
         if self._sessions is None:
@@ -166,17 +167,14 @@ class AuditCursor:
                 return
         self._sessions = None
 
-    def _next_objects(self, machine: Machine, piece: int) -> Iterator[int]:
+    def _next_objects(self, machine: Machine, piece: int) -> tuple[int, ...]:
+        live = machine.registry.numbers
         if self._objects is None:
-            self._objects = iter(list(machine.registry.numbers))
-        count = 0
-        for number in self._objects:
-            if number in machine.registry.numbers:
-                yield number
-                count += 1
-                if count >= piece:
-                    return
-        self._objects = None
+            self._objects = iter(list(live))
+        numbers = tuple(islice((number for number in self._objects if number in live), piece))
+        if len(numbers) < piece:
+            self._objects = None
+        return numbers
 
 
 def _pieces(machine: Machine) -> Iterator[tuple[int, tuple[int, ...]]]:

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from replicas.machine.sessions import label_of
 from replicas.objects.registry import GONE
 
 if TYPE_CHECKING:
@@ -92,7 +91,7 @@ class Census:
 
     def holder(self, held: Replicated) -> str:
         """The program that has it, or one of them; "": nobody has."""
-        return next((str(label_of(self.state.sessions, session)) for session in held.holders()), "")
+        return next((self.state.sessions.label(session) for session in held.holders()), "")
 
     def busiest(self, most: int) -> list[Line]:
         """The longest lines; of equal ones those that have stood still for longest."""

@@ -15,7 +15,6 @@ from typing import Any, Final
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.rights import Rights
-from replicas.machine.sessions import label_of
 from replicas.machine.state import State
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
@@ -54,7 +53,7 @@ def _locks(
 
 
 def _label(state: State, session: int) -> str:
-    return str(label_of(state.sessions, session))[:SHOWN_MAX]
+    return state.sessions.label(session)[:SHOWN_MAX]
 
 
 def holder_of(state: State, shown: dict[str, Any]) -> dict[str, Any]:

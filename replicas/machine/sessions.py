@@ -8,8 +8,6 @@ parked), and a lower one is a copy of something whose caller has moved on. Nothi
 
 from __future__ import annotations
 
-from typing import Any
-
 from dthreading.wire.messages import Reply, Status
 from replicas.objects.base import Operation, Refused, Replicated
 from replicas.objects.wait_queue import Waiter
@@ -41,17 +39,12 @@ class CallSlot:
         self.operation: Operation | None = None
 
     @property
-    def undoable(self) -> bool:
-        """Whether its answer handed out something that can be taken back."""
-        return self.operation is not None and self.operation.undoable
-
-    @property
     def stands(self) -> bool:
         """Whether an undo leaves its answer as it is: it gave nothing, or nothing that can be taken back. A grant whose
         object is gone does not stand, since whoever undoes it takes a grant for one that was still on its way.
         """
         reply = self.reply
-        if reply is None or self.undoable:
+        if reply is None or (self.operation is not None and self.operation.undoable):
             return False
         return self.subject is not None or reply.status != Status.OK or reply.value is None or reply.value is False
 
@@ -125,8 +118,6 @@ class Sessions(dict[int, Session]):
         """The session that this Open has opened before."""
         return self._by_nonce.get(nonce)
 
-
-def label_of(sessions: dict[int, Session], session: int) -> Any:
-    """Who that is, for people."""
-    known = sessions.get(session)
-    return known.label if known is not None else ""
+    def label(self, session: int) -> str:
+        """The session's label; "" if it has ended."""
+        return self[session].label if session in self else ""

@@ -41,7 +41,6 @@ FORMAT: Final = 1
 
 _LENGTH_BYTES: Final = 4
 
-
 _VALUE_WEIGHT: Final = 20
 """One value of a row takes as long as so many bytes: the rows of a large object are many small ones."""
 
@@ -95,7 +94,10 @@ class SnapshotWriter:
         self._unsaved_objects = dict(self._objects)
         self._images: dict[int, Iterator[tuple[Any, ...]]] = {}
         """What was saved before its turn: of a session under its id, of an object under minus its number."""
-        self._records = self._in_order(list(_state(state)))
+        namespaces = [
+            (_Record.NAMESPACE, name, one.sessions, one.epoch) for name, one in state.registry.namespaces.items()
+        ]
+        self._records = self._in_order([*image_of_head(state), *namespaces])
         self.done = False
 
     def save_session(self, session: Session) -> None:
@@ -136,8 +138,8 @@ class SnapshotWriter:
         """At the snapshot's slot: it may have been dropped before, and another one since."""
         return known.number in self._objects
 
-    def _in_order(self, state: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-        yield from state
+    def _in_order(self, head: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        yield from head
         for session in self._sessions.values():
             self.save_session(session)
             yield from self._images.pop(session.id)
@@ -148,12 +150,6 @@ class SnapshotWriter:
 
 
 # --- images: all of them copies, since the state goes on while they are read -----------------------------------
-
-
-def _state(state: State) -> Iterator[tuple[Any, ...]]:
-    yield from image_of_head(state)
-    for name, namespace in state.registry.namespaces.items():
-        yield (_Record.NAMESPACE, name, namespace.sessions, namespace.epoch)
 
 
 def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
@@ -236,8 +232,8 @@ def load(state: State, chunks: Iterable[bytes]) -> None:
 
     """
     loader = _Loader(state)
-    for record in _records(chunks):
-        loader.take(record)
+    for body in _bodies(chunks):
+        loader.take(unpack_state(body))
     loader.finish()
 
 
@@ -248,10 +244,6 @@ def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:
             kind, id, _, *others = unpack_state(body)
             body = pack_state((kind, id, b"%d" % id, *others))  # noqa: PLW2901 - the same record
         yield len(body).to_bytes(_LENGTH_BYTES, "big") + body
-
-
-def _records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
-    return map(unpack_state, _bodies(chunks))
 
 
 def _bodies(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -275,7 +267,7 @@ class _Loader:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._objects: dict[int, Replicated] = {}
+        self._objects = state.registry.numbers
         self._session: Session | None = None
         self._object: Replicated | None = None
         self._links: list[tuple[Session, tuple[Any, ...]]] = []
@@ -350,7 +342,6 @@ class _Loader:
         made.lifetime, made.attached, made.fault = lifetime, attached, _refusal(fault)
         made.load(state)
         self._state.registry.put(made)
-        self._objects[number] = made
 
     def finish(self) -> None:
         if not self._ended:

@@ -38,24 +38,21 @@ class Barrier(Replicated):
     """`threading.Barrier`. wait() answers (index, whether this party is to run the action and report `action_done`)."""
 
     kind = "Barrier"
+    parameters = (int,)
+    parameters_text = "the number of its parties"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if len(arguments) != 1 or type(arguments[0]) is not int:
-            raise Refused("type", "Barrier() takes the number of its parties")
         # Invariants: runner is not None exactly when ACTING, and its session is alive. The entrance is empty unless
         # ACTING. While FILLING, the payloads of `arrived` are (index, has_action); see `_fill` for the indices.
+        self.parties: int = arguments[0]
+        """Barrier(0), where Python allows it, never fills."""
         self.phase = FILLING
         self.runner: int | None = None
         self.doomed = False
         """A party's session ended while the action ran: the barrier breaks when it is done."""
         self.arrived = WaitQueue(self)
         self.gatekeeper = WaitQueue(self)
-
-    @property
-    def parties(self) -> int:
-        """How many make it full. (Barrier(0), where Python allows it, never is.)"""
-        return self.arguments[0]  # type: ignore[no-any-return]
 
     @operation(undo=True, takes=True)
     def wait(self, call: Caller, has_action: bool, thread: int = 0) -> Any:

@@ -47,9 +47,7 @@ from typing import (
     NamedTuple,
     Protocol,
     TypeVar,
-    Union,
     get_args,
-    get_origin,
     get_type_hints,
     overload,
 )
@@ -199,20 +197,13 @@ class Operation:
             return None
         if not self.least <= len(arguments) <= self.most:
             return f"{self.name}() takes {self.least} to {self.most} arguments, not {len(arguments)}"
-        for argument, allowed in zip(arguments, self.allowed, strict=False):
-            if allowed is not None and type(argument) not in allowed:
-                return self._of_another_type(arguments)
+        for position, (given, allowed) in enumerate(zip(types, self.allowed, strict=False), 1):
+            if allowed is not None and given not in allowed:
+                names = " or ".join(sorted(one.__name__ for one in allowed))
+                return f"{self.name}(): argument {position} is {given.__name__}, not {names}"
         if len(self.fitting) < FITTING_MAX:
             self.fitting.add(types)
         return None
-
-    def _of_another_type(self, arguments: tuple[Any, ...]) -> str:
-        """Which of them it is: said only where one is wrong, since counting them costs each call."""
-        for position, (argument, allowed) in enumerate(zip(arguments, self.allowed, strict=False), 1):
-            if allowed is not None and type(argument) not in allowed:
-                names = " or ".join(sorted(one.__name__ for one in allowed))
-                return f"{self.name}(): argument {position} is {type(argument).__name__}, not {names}"
-        raise AssertionError(arguments)
 
 
 @overload
@@ -243,7 +234,20 @@ def operation(
     """
 
     def mark(marked: F) -> F:
-        marked.__operation__ = (reads, undo, follow, takes, since)  # type: ignore[attr-defined]
+        parameters = list(inspect.signature(marked).parameters.values())[2:]  # after self and call
+        hints = get_type_hints(marked)
+        vars(marked)["operation"] = Operation(
+            name=marked.__name__,
+            function=marked,
+            least=sum(parameter.default is parameter.empty for parameter in parameters),
+            most=len(parameters),
+            allowed=tuple(_types_of(hints[parameter.name]) for parameter in parameters),
+            reads=reads,
+            undoable=undo,
+            followed=undo or follow,
+            takes=takes,
+            since=since,
+        )
         return marked
 
     return mark if function is None else mark(function)
@@ -252,28 +256,10 @@ def operation(
 def _types_of(hint: Any) -> frozenset[type] | None:
     if hint is Any:
         return None
-    if get_origin(hint) in {Union, UnionType}:
+    if isinstance(hint, UnionType):
         return frozenset(get_args(hint))
     assert isinstance(hint, type), hint
     return frozenset({hint})
-
-
-def _operation_of(name: str, function: Callable[..., Any]) -> Operation:
-    reads, undoable, follow, takes, since = function.__operation__  # type: ignore[attr-defined]
-    parameters = list(inspect.signature(function).parameters.values())[2:]  # besides self and call
-    hints = get_type_hints(function)
-    return Operation(
-        name=name,
-        function=function,
-        least=sum(parameter.default is parameter.empty for parameter in parameters),
-        most=len(parameters),
-        allowed=tuple(_types_of(hints[parameter.name]) for parameter in parameters),
-        reads=reads,
-        undoable=undoable,
-        followed=undoable or follow,
-        takes=takes,
-        since=since,
-    )
 
 
 class Release(NamedTuple):
@@ -321,6 +307,9 @@ class Replicated:
 
     kind: ClassVar[str]
     """What `Attach.kind` calls it."""
+    parameters: ClassVar[tuple[type, ...]] = ()
+    parameters_text: ClassVar[str] = "no arguments"
+    """The exact types of `Attach.arguments`, and how an error describes them."""
     since: ClassVar[int] = 0
     """The machine version that has brought this kind, if it was not always there."""
     excludes: ClassVar[bool] = False
@@ -335,14 +324,12 @@ class Replicated:
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        names = sorted({name for base in cls.__mro__ for name in vars(base)})
-        cls.operations = {
-            name: _operation_of(name, getattr(cls, name))
-            for name in names
-            if hasattr(getattr(cls, name), "__operation__")
-        }
+        members = inspect.getmembers(cls, inspect.isfunction)
+        cls.operations = {name: member.operation for name, member in members if hasattr(member, "operation")}
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
+        if tuple(map(type, arguments)) != self.parameters:
+            raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
         self.machine = machine
         self.arguments = arguments
         """As the first Attach named them; another Attach must name the same."""

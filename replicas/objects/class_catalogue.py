@@ -30,6 +30,8 @@ class Definition:
         self.digest = program.digest if program.parts else ""
         """Empty: a ready-made class, of which every text is as good as any other."""
         self.environment = program.origin.environment
+        self.identity = self.digest, version, self.environment
+        """Defining a class again with the same identity changes nothing."""
         self.has_timers = b"\xa2at" in data
         """Whether the word `at` stands in it."""
 
@@ -48,15 +50,8 @@ class Catalogue:
             return _ready_made(name)
         return self.definitions.get((namespace, name))
 
-    def present(self, namespace: str, data: bytes) -> Definition | None:
-        """What the group has of the class that this program is for."""
-        try:
-            return self.find(namespace, Program.decode(data).name)
-        except ProtocolError:
-            return None
-
-    def define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> str:
-        """From now on this is the class; returns why not, or "". `refusals` has it, too.
+    def define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> None:
+        """Adds or replaces the class. If it is refused, `refusals` has the reason.
 
         Args:
             namespace: who may use it.
@@ -70,7 +65,6 @@ class Catalogue:
             self.refusals[namespace, version, data] = why
             if len(self.refusals) > REFUSALS_MAX:
                 del self.refusals[next(iter(self.refusals))]
-        return why
 
     def _define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> str:
         if len(data) > PROGRAM_BYTES_MAX:
@@ -84,9 +78,7 @@ class Catalogue:
             return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
         if known is not None and (why := _objection(known, coming, replaces=replaces)):
             return why
-        if known is None or (known.digest, known.version, known.environment) != (
-            coming.digest, version, coming.environment,
-        ):  # fmt: skip
+        if known is None or known.identity != coming.identity:
             self.definitions[namespace, coming.name] = coming
         return ""
 

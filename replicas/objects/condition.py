@@ -30,11 +30,11 @@ class Condition(Replicated):
     """`threading.Condition` over the lock that its arguments name: (namespace, name, kind)."""
 
     kind = "Condition"
+    parameters = (str, str, str)
+    parameters_text = "the namespace, the name and the kind of its lock"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if len(arguments) != 3 or any(type(argument) is not str for argument in arguments):
-            raise Refused("type", "Condition() takes the namespace, the name and the kind of its lock")
         # A waiter's payload is (depth to restore, notified, the lock's number).
         # Invariant: whoever waits, here or in the lock's line, has pinned the lock and this condition.
         self.waiting = WaitQueue(self)
@@ -159,11 +159,9 @@ class Condition(Replicated):
         return not self.unheard
 
     def dump(self) -> tuple[Any, ...]:
-        return (
-            tuple((session, *call_slots) for session, call_slots in self.unheard.items())
-            if self._fits_one_record
-            else ()
-        )
+        if not self._fits_one_record:
+            return ()
+        return tuple((session, *call_slots) for session, call_slots in self.unheard.items())
 
     def load(self, state: tuple[Any, ...]) -> None:
         for row in state:

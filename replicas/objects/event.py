@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Caller, Refused, Replicated, Services, operation
+from replicas.objects.base import Caller, Replicated, Services, operation
 from replicas.objects.wait_queue import WaitQueue
 
 __all__ = ["Event"]
@@ -20,8 +20,6 @@ class Event(Replicated):
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if arguments:
-            raise Refused("type", "Event() takes no arguments")
         # Invariant: nobody waits while the flag is set.
         self.flag = False
         self.waiting = WaitQueue(self)

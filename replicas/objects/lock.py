@@ -26,8 +26,6 @@ class Ownable(Keepable):
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if arguments:
-            raise Refused("type", f"{self.kind}() takes no arguments")
         # Invariants: the holder's session is alive. bool(waiting) implies that there is a holder. count > 0 exactly
         # when there is a holder and it is not kept. `fence` is that of the latest grant, and stays when a holder
         # releases; it is 0 when a holder was lost and nobody followed, so that whoever names the old fence hears
@@ -66,10 +64,6 @@ class Ownable(Keepable):
             self._pass_on()
         if lost:
             self.fence = 0
-
-    def _undo_keep(self, session: int, answer: Any) -> None:
-        if self.kept and self.owner == session and self.fence == answer:
-            self._stop_keeping(0)
 
     def _is_keeping_refused(self, waiter: Waiter) -> bool:
         """Of the first in line, who has left it."""
@@ -142,7 +136,7 @@ class Ownable(Keepable):
 
     def _granted(self, waiter: Waiter, fence: int) -> Any:
         """The answer to an acquire of ours that had to wait."""
-        raise NotImplementedError
+        return fence
 
     # --- hooks of `Replicated`
 
@@ -152,6 +146,13 @@ class Ownable(Keepable):
         if self.fence == self._foreseen:
             return bool(self.waiting)
         return (session, arguments[1]) != (self.owner, self.thread)
+
+    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
+        if self.owner == session and self.fence == answer:
+            if operation != "keep":
+                self._pass_on()
+            elif self.kept:
+                self._stop_keeping(0)
 
     def session_ended(self, session: int) -> None:
         if self.owner == session:
@@ -222,15 +223,6 @@ class Lock(Ownable):
     def owned_by(self, session: int, thread: int) -> bool:
         return self.count > 0  # by somebody, as in the standard library
 
-    def _granted(self, waiter: Waiter, fence: int) -> Any:
-        return fence
-
-    def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        if operation == "keep":
-            self._undo_keep(session, answer)
-        elif self.owner == session and self.fence == answer:
-            self._pass_on()
-
 
 class RLock(Ownable):
     """`threading.RLock`. Acquired, its answer is (fence, depth); the fence is that of the outermost acquire."""
@@ -290,20 +282,17 @@ class RLock(Ownable):
         return "release_save", (self.thread, self.fence)  # whatever its depth
 
     def _check_owner(self, call: Caller, fence: int | None, thread: int) -> None:
-        if not self.owned_by(call.session, thread):
-            self.check_fence(fence)
-            raise Refused("runtime", "cannot release un-acquired lock")
         self.check_fence(fence)
+        if not self.owned_by(call.session, thread):
+            raise Refused("runtime", "cannot release un-acquired lock")
 
     def _granted(self, waiter: Waiter, fence: int) -> Any:
         return fence if waiter.operation.name == "acquire_restore" else (fence, self.count)
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        if operation == "keep":
-            self._undo_keep(session, answer)
-        elif operation == "acquire_restore" and self.owner == session and self.fence == answer:
-            self._pass_on()
-        elif operation == "acquire" and answer and self.owner == session and self.fence == answer[0]:
+        if operation != "acquire":
+            super().undo(operation, session, call_slot, answer)
+        elif answer and self.owner == session and self.fence == answer[0]:
             self.count -= 1
             if not self.count:
                 self._pass_on()

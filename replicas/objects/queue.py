@@ -67,14 +67,17 @@ class SimpleQueue(Replicated):
 
     kind = "SimpleQueue"
     store_class: ClassVar[type[Store]] = Fifo
+    delivery_mode: ClassVar[str] = FORGET
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        self.maxsize, redeliver = self._check_arguments(arguments)
+        maxsize, redelivers = arguments or (0, False)
+        self.maxsize: int = maxsize
+        self.redelivers: bool = redelivers
         self.stored: dict[int, int] = {}
         # Invariants: bool(getters) implies that the store is empty. bool(putters) implies that it is full.
         self.store: Store = self.store_class()
-        self.deliveries = Deliveries(KEEP if redeliver else self._after_acknowledgement())
+        self.deliveries = Deliveries(KEEP if self.redelivers else self.delivery_mode)
         self.parcels = Parcels(self.weigh)
         self.serial = 0
         self.unfinished = 0
@@ -83,14 +86,6 @@ class SimpleQueue(Replicated):
         """It was shut down at once: what comes back is thrown away, as what was in it."""
         self.getters = WaitQueue(self)
         self.putters = _Putters(self)
-
-    def _check_arguments(self, arguments: tuple[Any, ...]) -> tuple[int, bool]:
-        if arguments:
-            raise Refused("type", f"{self.kind}() takes no arguments")
-        return 0, False
-
-    def _after_acknowledgement(self) -> str:
-        return FORGET
 
     @operation(takes=True)
     def put(self, call: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0) -> Any:
@@ -118,10 +113,11 @@ class SimpleQueue(Replicated):
         """Answers the item."""
         if len(self.store):
             entry = self.store.pop()
-            self.weigh(entry[3], -len(entry[2]))
+            _, _, item, putter = entry
+            self.weigh(putter, -len(item))
             self._hand(call.session, call.call_slot, thread, entry)
             self._let_in()
-            return entry[2]
+            return item
         if self.is_shutdown:
             raise Refused("shutdown")
         if not blocking:
@@ -160,7 +156,7 @@ class SimpleQueue(Replicated):
     def arrived(self, call: Caller, voucher: bytes) -> None:
         """The caller has all its parts."""
         self.parcels.handed(call.session, voucher)
-        if self.deliveries.mode != KEEP:
+        if not self.redelivers:
             self.parcels.drop(voucher)
         self.acknowledged(call.session, _call_slot_of(voucher))
 
@@ -228,12 +224,13 @@ class SimpleQueue(Replicated):
     def _hand(self, session: int, call_slot: int, thread: int, entry: Entry) -> None:
         if session not in self.deliveries:
             self.machine.add_holder(session, self)
-        if self.parcels.of(entry[2]) is not None:
-            call_slot = _call_slot_of(entry[2])
-            self._pass(entry[2], session)
+        _, _, item, putter = entry
+        if self.parcels.of(item) is not None:
+            call_slot = _call_slot_of(item)
+            self._pass(item, session)
         self.deliveries.handed(session, call_slot, thread, entry)
-        if self.deliveries.mode == KEEP:
-            self.weigh(entry[3], len(entry[2]))
+        if self.redelivers:
+            self.weigh(putter, len(item))
 
     def _answer_getter(self, waiter: Waiter, entry: Entry) -> None:
         self._hand(waiter.session, waiter.call_slot, waiter.thread, entry)
@@ -260,8 +257,9 @@ class SimpleQueue(Replicated):
         """As if that item had never been put, if it is still here."""
         entry = self.store.take_out(priority, serial)
         if entry is not None:
-            self.weigh(entry[3], -len(entry[2]))
-            self.parcels.drop(entry[2])
+            _, _, item, putter = entry
+            self.weigh(putter, -len(item))
+            self.parcels.drop(item)
             self._let_in()  # first: joiners are not to see a moment without tasks
             self._lessen(1)
 
@@ -272,7 +270,7 @@ class SimpleQueue(Replicated):
 
     def _no_longer_kept(self, entries: list[Entry]) -> None:
         """They were handed out, and are not held until their tasks are done any more."""
-        if self.deliveries.mode == KEEP:
+        if self.redelivers:
             for _, _, item, putter in entries:
                 self.weigh(putter, -len(item))
 
@@ -315,7 +313,7 @@ class SimpleQueue(Replicated):
         self._no_longer_kept(entries)
         # Tasks that another session has reported done are in no taker's count: as many as are unfinished can be lost.
         in_hands = max(0, self.unfinished - len(self.store))
-        if self.deliveries.mode == KEEP:
+        if self.redelivers:
             entries = entries[max(0, len(entries) - in_hands) :]
         self._come_back(entries)
         self.parcels.drop(*self.parcels.kept_by(session))
@@ -331,9 +329,7 @@ class SimpleQueue(Replicated):
         return tuple(dict.fromkeys((*self.deliveries.takers, *keepers)))
 
     def is_initial(self) -> bool:
-        if self.parcels:
-            return False
-        return not len(self.store) and not self.deliveries.takers and not self.unfinished and not self.is_shutdown
+        return not (len(self.store) or self.deliveries.takers or self.parcels or self.unfinished or self.is_shutdown)
 
     def summary(self) -> dict[str, Any]:
         return {"size": len(self.store), "maxsize": self.maxsize, "unfinished": self.unfinished}
@@ -353,30 +349,26 @@ class SimpleQueue(Replicated):
         which, value = row
         if which == _PART:
             self.parcels.load_row(value)
-            return
-        (self.store if which == _STORE else self.deliveries).load_row(value)
-        if which == _STORE:
+        elif which == _STORE:
+            self.store.load_row(value)
             self.weigh(0, len((value[0] if len(value) == 2 else value)[2]))
-        elif self.deliveries.mode == KEEP and len(value) > 2:
-            self.weigh(0, len(value[4][2]))
+        else:
+            self.deliveries.load_row(value)
+            if self.redelivers and len(value) > 2:
+                self.weigh(0, len(value[4][2]))
 
 
 class Queue(SimpleQueue):
     """`queue.Queue` as in 3.13, with arguments (maxsize, redeliver)."""
 
     kind = "Queue"
+    parameters = (int, bool)
+    parameters_text = "its maxsize and whether it redelivers"
+    delivery_mode = COUNT
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
         self.joiners = WaitQueue(self)
-
-    def _check_arguments(self, arguments: tuple[Any, ...]) -> tuple[int, bool]:
-        if len(arguments) != 2 or type(arguments[0]) is not int or type(arguments[1]) is not bool:
-            raise Refused("type", f"{self.kind}() takes its maxsize and whether it redelivers")
-        return arguments
-
-    def _after_acknowledgement(self) -> str:
-        return COUNT
 
     @operation
     def task_done(self, call: Caller, thread: int = 0, taken_in: int = 0) -> None:

@@ -36,8 +36,6 @@ class ReadWriteLock(Replicated):
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if arguments:
-            raise Refused("type", "ReadWriteLock() takes no arguments")
         # Invariants: while a hold writes, all holds are one thread's. The first who waits does not fit.
         self.holds: dict[int, dict[int, Hold]] = {}
         """By session and fence."""

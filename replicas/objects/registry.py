@@ -81,10 +81,9 @@ class Registry:
             found = self._make(wanted)
         elif found.kind != wanted.kind or not found.admit(wanted.arguments):
             raise Refused("mismatch", _mismatch(found, wanted))
-        elif wanted.lifetime < found.lifetime:
-            self._machine.touch(found)
-            self._outlive(found, wanted.lifetime)
         self._machine.touch(found)
+        if wanted.lifetime < found.lifetime:
+            self._outlive(found, wanted.lifetime)
         found.attached += 1
         return found
 

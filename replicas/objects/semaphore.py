@@ -24,11 +24,11 @@ class Semaphore(Keepable):
     """
 
     kind = "Semaphore"
+    parameters = (int,)
+    parameters_text = "its initial value"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        if len(arguments) != 1 or type(arguments[0]) is not int:
-            raise Refused("type", f"{self.kind}() takes its initial value")
         if arguments[0] < 0:
             raise Refused("value", "semaphore initial value must be >= 0")
         # Invariants: while permits are available nobody waits, but for one `keep`. taken holds live sessions with a

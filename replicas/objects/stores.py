@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable
+from operator import itemgetter
 from typing import Any, Final, Protocol, TypeAlias
 
 __all__ = ["ROW", "Entry", "Fifo", "Lifo", "Sorted", "Store"]
@@ -26,6 +27,8 @@ OLDER_MAX: Final = 1024
 """So many older entries are passed in search of one that is to be taken out. Only what came back lies above it, and one
 that is gone must not cost a look at a million."""
 
+_last: Final = itemgetter(-1)
+
 
 class Store(Protocol):
     """What a queue needs of its order. `append` may raise TypeError, and then has changed nothing."""
@@ -37,23 +40,6 @@ class Store(Protocol):
     def take_out(self, priority: Any, serial: int) -> Entry | None: ...
     def dump_rows(self) -> Iterable[Any]: ...
     def load_row(self, row: Any) -> None: ...
-
-
-def _entry_of(row: tuple[Any, int, bytes]) -> Entry:
-    return (*row, 0)
-
-
-def _take_out(entries: deque[Entry] | list[Entry], serial: int) -> Entry | None:
-    """The entry of that serial, if it is there; the latest are at the end."""
-    older = 0
-    for back, entry in enumerate(reversed(entries), 1):
-        if entry[1] == serial:
-            del entries[-back]
-            return entry
-        older += entry[1] < serial
-        if older > OLDER_MAX:
-            break
-    return None
 
 
 class Fifo:
@@ -76,26 +62,25 @@ class Fifo:
         self._entries.extendleft(reversed(entries))
 
     def take_out(self, priority: Any, serial: int) -> Entry | None:  # noqa: ARG002 - of `Sorted`
-        return _take_out(self._entries, serial)
+        older = 0
+        for back, entry in enumerate(reversed(self._entries), 1):
+            if entry[1] == serial:
+                del self._entries[-back]
+                return entry
+            older += entry[1] < serial
+            if older > OLDER_MAX:
+                break
+        return None
 
     def dump_rows(self) -> Iterable[Any]:
         return (entry[ROW] for entry in list(self._entries))
 
-    def load_row(self, row: Any) -> None:
-        self._entries.append(_entry_of(row))
+    def load_row(self, row: tuple[Any, int, bytes]) -> None:
+        self._entries.append((*row, 0))
 
 
-class Lifo:
-    """Last in, first out. Its head is its top."""
-
-    def __init__(self) -> None:
-        self._entries: list[Entry] = []
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def append(self, entry: Entry) -> None:
-        self._entries.append(entry)
+class Lifo(Fifo):
+    """Last in, first out."""
 
     def pop(self) -> Entry:
         return self._entries.pop()
@@ -103,15 +88,6 @@ class Lifo:
     def put_back(self, entries: list[Entry]) -> None:
         """To the top, the first of them topmost."""
         self._entries.extend(reversed(entries))
-
-    def take_out(self, priority: Any, serial: int) -> Entry | None:  # noqa: ARG002 - of `Sorted`
-        return _take_out(self._entries, serial)
-
-    def dump_rows(self) -> Iterable[Any]:
-        return (entry[ROW] for entry in list(self._entries))
-
-    def load_row(self, row: Any) -> None:
-        self._entries.append(_entry_of(row))
 
 
 class Sorted:
@@ -135,13 +111,13 @@ class Sorted:
             self._blocks.append([entry])
             self._length += 1
             return
-        index = bisect_left(self._blocks, entry, key=_last)
-        block = self._blocks[min(index, len(self._blocks) - 1)]
+        index = min(bisect_left(self._blocks, entry, key=_last), len(self._blocks) - 1)
+        block = self._blocks[index]
         insort(block, entry)
         self._length += 1
         if len(block) > BLOCK_MAX:
             half = len(block) // 2
-            self._blocks.insert(min(index, len(self._blocks) - 1) + 1, block[half:])
+            self._blocks.insert(index + 1, block[half:])
             del block[half:]
 
     def pop(self) -> Entry:
@@ -182,13 +158,9 @@ class Sorted:
         blocks = [block[:] for block in self._blocks]
         return ((entry[ROW], position == 0) for block in blocks for position, entry in enumerate(block))
 
-    def load_row(self, row: Any) -> None:
+    def load_row(self, row: tuple[tuple[Any, int, bytes], bool]) -> None:
         entry, begins = row
         if begins:
             self._blocks.append([])
-        self._blocks[-1].append(_entry_of(entry))
+        self._blocks[-1].append((*entry, 0))
         self._length += 1
-
-
-def _last(block: list[Entry]) -> Entry:
-    return block[-1]

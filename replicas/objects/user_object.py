@@ -81,13 +81,14 @@ class UserObject(Replicated):
     """See above. Its arguments are the name of the class, and what that was called with."""
 
     kind = "Object"
+    parameters = (str, bytes)
     since = CLASSES_SINCE
     tells_parked = False
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
-        super().__init__(machine, *arguments[:2])
         if tuple(map(type, arguments)) not in {(str, bytes), (str, bytes, int, str)}:
             raise Refused("type", "an object of a user's class is made of the name of that and its arguments")
+        super().__init__(machine, *arguments[:2])
         self._wanted = arguments[2:]
         self.state: tuple[int, ...] = ()
         """The name of the state."""
@@ -124,9 +125,14 @@ class UserObject(Replicated):
             self._check_class(*self._wanted)
 
     @property
+    def class_key(self) -> tuple[str, str]:
+        """Namespace and name of its class."""
+        return self.namespace, self.arguments[0]
+
+    @property
     def definition(self) -> Definition:
         """Its class. Raises Refused where the group has none of that name."""
-        found = self.machine.classes.find(self.namespace, self.arguments[0], ready=not self._is_former)
+        found = self.machine.classes.find(*self.class_key, ready=not self._is_former)
         if found is None:
             raise Refused("class_mismatch", f"the group does not know the class {self.arguments[0]}")
         return found
@@ -282,7 +288,7 @@ class UserObject(Replicated):
         if not self.journal:
             self.is_fresh = False
             self.journal += [(Tag.WAITING, key_of(one), *one.payload) for one in self.waiting if is_at_guard(one)]
-        known = self.machine.classes.find(self.namespace, self.arguments[0])
+        known = self.machine.classes.find(*self.class_key)
         if known is not None and known.data != self._journal_program:
             self._journal_program = known.data
             self.journal.append((Tag.CLASS, known.version, known.data))
@@ -331,27 +337,19 @@ class UserObject(Replicated):
         return self.is_fresh
 
     def summary(self) -> dict[str, Any]:
-        name = str(self.arguments[0])
+        name = self.arguments[0]
         shown = {"kind": name.rpartition(".")[2], "class": name, "version": self.written_by[0]}
         return {**shown, "trouble": self.trouble} if self.trouble else shown
 
     def title(self, waiter: Waiter) -> str:
-        return f"{str(self.arguments[0]).rpartition('.')[2]}.{waiter.payload[0]}"
+        return f"{self.arguments[0].rpartition('.')[2]}.{waiter.payload[0]}"
 
     # --- snapshots
 
     def dump(self) -> tuple[Any, ...]:
         version, digest = self.written_by
-        return (
-            version,
-            self.is_fresh,
-            tuple(self.callers),
-            self.due_ms,
-            self.trouble,
-            tuple(self.missed),
-            digest,
-            self.state,
-        )
+        callers, missed = tuple(self.callers), tuple(self.missed)
+        return (version, self.is_fresh, callers, self.due_ms, self.trouble, missed, digest, self.state)
 
     def load(self, state: tuple[Any, ...]) -> None:
         version, self.is_fresh, callers, self.due_ms, self.trouble, missed, *rest = state
@@ -379,7 +377,7 @@ class UserObject(Replicated):
 
     def restored(self) -> None:
         self.image, self._pieces = b"".join(self._pieces), []
-        known = self.machine.classes.find(self.namespace, self.arguments[0])
+        known = self.machine.classes.find(*self.class_key)
         if self._is_former and known is not None and known.has_timers and (self.journal or self.due_ms is not None):
             self.machine.timed[self.number] = self
 

@@ -28,11 +28,11 @@ class Glass(Replicated):
     kind = "Glass"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
+        if arguments:
+            raise ZeroDivisionError
         super().__init__(machine, *arguments)
         self.waiting = WaitQueue(self)
         self.breaks_in = ""
-        if arguments:
-            raise ZeroDivisionError
 
     def _break(self, where: str) -> None:
         if where == self.breaks_in:

@@ -38,7 +38,7 @@ BUGS: Final = (
     ),
     Bug(
         "a lock that is given back is not passed on",
-        "replicas/objects Lock.undo",
+        "replicas/objects Ownable.undo",
         {"replaces": "pass_on: self.machine.remove_holder(session, self); self.owner, self.count = None, 0"},
         _WITHDRAWN,
     ),
