@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Digests of parts of the state at one slot, for replicas to compare: equal where they have the same history.
+"""Audit digests: hashes of parts of the state at one slot, which replicas compare to detect divergence.
 
-A part is what can be named when it differs: an object, a session, or the head (what there is one of). Its digest is
-that of its image, the very records that a snapshot would hold, read anew from memory each time: so it differs also
-when nobody has touched the part and only its memory has gone bad. The leader's `Audit` entry says which parts; going
-round all of them in pieces of one size keeps the cost of an entry the same however much there is.
+A part is an object, a session, or the head (the global records). Its digest covers the records that a snapshot would
+hold, read from memory each time, so it also detects memory corruption in a part that no command has touched. The
+leader's `Audit` entry names the parts. It goes through them in pieces of a fixed size, so the cost of an entry does not
+grow with the state.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ if TYPE_CHECKING:
 __all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
 FORM: Final = 2
-"""Raised whenever an image changes its shape: replicas whose forms differ are not compared, or the first of them to be
-upgraded would be taken for the one that is wrong."""
+"""Raised whenever an image changes its shape. Replicas with different forms are not compared, or the first one to be
+upgraded would look corrupt.
+"""
 
 PIECE: Final = 256
 """How many objects, and how many sessions and handles of sessions, one audit looks at: about a millisecond's work."""
 
 HEAD: Final = 0
-"""The key of the head. An object has its number, a session its id below zero."""
+"""The key of the head. An object's key is its number, a session's is minus its id."""
 
 _DIGEST_BYTES: Final = 8
 _PART: Final = struct.Struct(f">q{_DIGEST_BYTES}s")
@@ -45,7 +46,7 @@ _Image = Iterator[tuple[Any, ...]]
 
 
 class AuditDigester:
-    """The parts that one audit names, as they are in its slot. The images are taken at once, their digests in slices.
+    """Digests the parts that one audit names. The images are taken at once, and hashed in slices.
 
     Args:
         machine: has just applied `audit`.
@@ -55,24 +56,24 @@ class AuditDigester:
     def __init__(self, machine: Machine, audit: Audit) -> None:
         self.slot = machine.applied
         self.is_whole = len(audit.objects) >= len(machine.registry.numbers)
-        """Whether it looks at all objects that there are."""
+        """Whether the audit covers all objects."""
         self._names: dict[int, tuple[str, ...]] = {}
-        self._images: dict[int, _Image] = {HEAD: _taken(_head, machine)}
+        self._images: dict[int, _Image] = {HEAD: _try_image(_head, machine)}
         for id, handles in audit.sessions:
             session = machine.sessions.get(id)
             if session is not None:
-                self._images[-id] = _taken(_session, machine, session, handles)
+                self._images[-id] = _try_image(_session, machine, session, handles)
                 self._names[-id] = (session.label,)
         for number in audit.objects:
-            known = machine.registry.numbers.get(number)
-            if known is not None:
-                self._images[number] = _taken(image_of_object, known)
-                self._names[number] = (known.kind, known.name, known.namespace)
+            obj = machine.registry.numbers.get(number)
+            if obj is not None:
+                self._images[number] = _try_image(image_of_object, obj)
+                self._names[number] = (obj.kind, obj.name, obj.namespace)
         self._parts: list[bytes] = []
         self._hash = blake2b(digest_size=_DIGEST_BYTES)
 
     def step(self, budget: int) -> bool:
-        """A slice, about `budget` bytes of images, or what takes as long. True when all is done."""
+        """Hashes images of about `budget` in `weight`. True when all are done."""
         while self._images:
             key, image = next(iter(self._images.items()))
             try:
@@ -84,7 +85,7 @@ class AuditDigester:
                         return False
             except MemoryError:
                 raise
-            except Exception as error:  # noqa: BLE001 - what has gone bad may not even be readable, and is to be named
+            except Exception as error:  # noqa: BLE001 - a corrupt part may be unreadable, and must still be reported
                 self._hash.update(_unreadable(error))
             del self._images[key]
             self._parts.append(_PART.pack(key, self._hash.digest()))
@@ -93,12 +94,12 @@ class AuditDigester:
 
     @property
     def parts(self) -> bytes:
-        """The key and the digest of each part that is there, in the order in which the audit names them."""
+        """The key and digest of each part that exists, in the audit's order."""
         assert not self._images
         return b"".join(self._parts)
 
     def name(self, key: int) -> str:
-        """That part, for people."""
+        """Describes that part, for a log message."""
         match key, self._names.get(key):
             case _, (kind, name, namespace):
                 return f"{kind} {name!r} of namespace {namespace!r}"
@@ -111,11 +112,11 @@ class AuditDigester:
 
 
 def digests(parts: bytes) -> dict[int, bytes]:
-    """By its key the digest of each part that `AuditDigester.parts` tells of."""
+    """Decodes `AuditDigester.parts`: the digests by key."""
     return dict(_PART.iter_unpack(parts))
 
 
-def _taken(image: Callable[..., _Image], *of: Any) -> _Image:
+def _try_image(image: Callable[..., _Image], *of: Any) -> _Image:
     try:
         return image(*of)
     except MemoryError:
@@ -134,8 +135,8 @@ def _head(machine: Machine) -> _Image:
     return iter([counts, *image_of_head(machine)])
 
 
-def _is_alive(known: Replicated) -> bool:
-    return known.fault is not GONE
+def _is_alive(obj: Replicated) -> bool:
+    return obj.fault is not GONE
 
 
 def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> _Image:
@@ -146,14 +147,14 @@ def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> _I
 
 
 class AuditCursor:
-    """A leader's way through the whole state, a piece an audit, and then from the beginning again."""
+    """A leader's position in its round-robin through the whole state."""
 
     def __init__(self) -> None:
         self._sessions: Iterator[tuple[int, tuple[int, ...]]] | None = None
         self._objects: Iterator[int] | None = None
 
     def next(self, machine: Machine, piece: int = PIECE) -> Audit:
-        """The next piece. What has ended since the round began is skipped; what has come is there in the next round."""
+        """The next piece. Parts that ended during this pass are skipped; new ones wait for the next pass."""
         return Audit(tuple(self._next_sessions(machine, piece)), self._next_objects(machine, piece))
 
     def _next_sessions(self, machine: Machine, piece: int) -> Iterator[tuple[int, tuple[int, ...]]]:
@@ -178,7 +179,7 @@ class AuditCursor:
 
 
 def _pieces(machine: Machine) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """Each session with all its handles, or as often as it takes to name them all."""
+    """Each session with its handles, repeated if it has more than PIECE."""
     for id in list(machine.sessions):
         session = machine.sessions.get(id)
         if session is not None:

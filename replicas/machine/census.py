@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The objects counted, and their lines: which is longest, and which has stood still for how long. For metrics.
+"""Counts objects and wait queues for the metrics: which queue is longest, and for how long it has not moved.
 
-A hundred thousand objects take too long for one piece of work, so they are counted a slice at a time, while the state
-goes on. No object knows since when somebody waits for it. So a census remembers who stood first in each line, and the
-next one sees whether that is still so: a lock that is handed on has another waiter in front each time.
+A hundred thousand objects take too long to count at once, so they are counted in slices while the state changes.
+Objects store no times. Instead a census remembers the first waiter of each queue, and the next one checks whether it is
+still first: a lock that changes hands has another waiter in front each time.
 """
 
 from __future__ import annotations
@@ -23,76 +23,76 @@ if TYPE_CHECKING:
 __all__ = ["SLICE", "Census", "Line"]
 
 SLICE: Final = 500
-"""Objects that are counted in one go: a quarter of a millisecond."""
+"""Objects counted in one slice: a quarter of a millisecond."""
 
 
 class Line(NamedTuple):
-    """Who waits at one object for one thing."""
+    """One wait queue that is not empty."""
 
     owner: Replicated
     call: str
-    """What the first in it has called, as in `Lock.acquire`."""
+    """What the first waiter has called, as in `Lock.acquire`."""
     length: int
     first: Waiter
     still_s: float
-    """For how long the same one has been seen in front."""
+    """For how long the same waiter has been seen in front."""
 
 
 class Census:
     """One count of all objects.
 
     Args:
-        state: whose objects they are.
-        former: the last count of the same state, if there is one.
-        now_s: by any clock that goes on evenly, the same one for all.
+        state: has the objects.
+        previous: the last census of the same state, if any.
+        now_s: by a monotonic clock, the same one for every census.
 
     """
 
-    def __init__(self, state: State, former: Census | None, now_s: float) -> None:
+    def __init__(self, state: State, previous: Census | None, now_s: float) -> None:
         self.state = state
         self._now_s = now_s
-        self._former = former.fronts if former is not None and former.state is state else {}
+        self._previous = previous.fronts if previous is not None and previous.state is state else {}
         self.fronts: dict[WaitQueue, tuple[Waiter, float]] = {}
-        """Of each line who stands in front, and since when that is known."""
+        """The first waiter of each queue, and when it was first seen there."""
         self.kinds: Counter[str] = Counter()
         self.broken = 0
         self.lines: list[Line] = []
         self.items = 0
-        """Of all queues together."""
+        """The items in all queues together."""
         self.items_most = 0
-        """Of the fullest queue."""
+        """The items in the fullest queue."""
 
     def work(self) -> Iterator[None]:
-        """Counts; yields where somebody else may have a turn."""
-        for count, known in enumerate(tuple(self.state.registry.objects.values()), 1):
-            if known.fault is not GONE:
-                self._count(known)
+        """Counts, and yields between slices."""
+        for count, obj in enumerate(tuple(self.state.registry.objects.values()), 1):
+            if obj.fault is not GONE:
+                self._count(obj)
             if not count % SLICE:
                 yield
-        self._former = {}
+        self._previous = {}
 
-    def _count(self, known: Replicated) -> None:
-        self.kinds[known.kind] += 1
-        if known.fault is not None:
+    def _count(self, obj: Replicated) -> None:
+        self.kinds[obj.kind] += 1
+        if obj.fault is not None:
             self.broken += 1
-        if known.stored:
-            items = known.summary().get("size", 0)
+        if obj.stored:
+            items = obj.summary().get("size", 0)
             self.items += items
             self.items_most = max(self.items_most, items)
-        for queue in known.queues:
+        for queue in obj.queues:
             if queue:
                 first = next(iter(queue))
-                former, since_s = self._former.get(queue, (None, 0.0))
-                if former is not first:
+                previous, since_s = self._previous.get(queue, (None, 0.0))
+                if previous is not first:
                     since_s = self._now_s
                 self.fronts[queue] = (first, since_s)
                 call = f"{first.owner.kind}.{first.operation.name}"
-                self.lines.append(Line(known, call, len(queue), first, self._now_s - since_s))
+                self.lines.append(Line(obj, call, len(queue), first, self._now_s - since_s))
 
     def holder(self, held: Replicated) -> str:
-        """The program that has it, or one of them; "": nobody has."""
+        """The label of one of its holders; "" if it has none."""
         return next((self.state.sessions.label(session) for session in held.holders()), "")
 
     def busiest(self, most: int) -> list[Line]:
-        """The longest lines; of equal ones those that have stood still for longest."""
+        """The longest wait queues; among equals, those that have not moved for longest."""
         return nlargest(most, self.lines, key=lambda line: (line.length, line.still_s))

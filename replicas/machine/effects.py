@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What applying one entry of the log has brought about, for the replica to act on."""
+"""The results of applying one log entry, for the replica to act on."""
 
 from __future__ import annotations
 
@@ -17,45 +17,46 @@ _NOTHING: Final[tuple[Any, ...]] = ()
 
 
 class Effects:
-    """What one entry brought about. In order; the replica that holds a client's connection says it to the client.
-
-    Nearly every entry brings replies and nothing else, so all else has its defaults here, and costs nothing to make.
+    """Nearly every entry has replies and nothing else, so the other fields are class-level defaults that cost nothing
+    per entry.
     """
 
     news: Sequence[tuple[Replicated, int, Any]] = _NOTHING
-    """What hosts of users' objects are to hear: (object, tag, about)."""
+    """Messages for the hosts of users' objects: (object, tag, payload)."""
     ran: tuple[Ran, bool] | None = None
-    """What a host has run, and whether that has counted."""
+    """A `Ran` entry, and whether it took effect."""
 
     is_plain = True
-    """Whether there is nothing but those and replies. Whoever sets one of the following clears this."""
+    """Whether none of the following fields is set. Code that sets one clears this."""
     opened: Sequence[tuple[int, bytes]] = _NOTHING
-    """(session, nonce): opened, now or before."""
+    """(session, nonce) of an Open, new or repeated."""
     resumed: Sequence[int] = _NOTHING
     ended: Sequence[int] = _NOTHING
     """Sessions that this entry has ended."""
     expired: tuple[Session, Sequence[Replicated]] | None = None
-    """The one whose lease has run out, and what it had."""
+    """The session whose lease has expired, and what it held."""
     idle: Sequence[str] = _NOTHING
     """Namespaces whose last session has ended and that have automatic objects to reset one lease later."""
     refused: Sequence[tuple[int, bytes]] = _NOTHING
-    """(session, nonce): a Resume of a live session with a nonce that is not its own. Nobody else may be told."""
+    """(session, nonce) of a Resume with the wrong nonce. The session's real client must not be told."""
     rejected: Sequence[tuple[bytes, Rejected]] = _NOTHING
     """(nonce, why): an Open that a limit refuses."""
     deleted: Sequence[tuple[str, str, bool]] = _NOTHING
-    """(namespace, name, whether it was there)."""
+    """(namespace, name, whether it existed)."""
     faults: Sequence[Exception] = _NOTHING
-    """Objects of ours broke: for the replica's log."""
+    """Exceptions that objects raised unexpectedly, for the replica to log."""
     audit: Audit | None = None
-    """What of the state, as it is now, is to be compared with that of other replicas."""
+    """The parts of the current state to compare with other replicas."""
     heard: Sequence[int] | None = None
     """Sessions whose keepalives the leader in force acknowledges from now on."""
 
     forced: Forced | None = None
-    """What an operator has taken from whom."""
+    """What an operator has released or deleted by force."""
     is_adopted = False
-    """The whole state is another one."""
+    """Whether an `Adopt` has replaced the whole state."""
 
     def __init__(self) -> None:
         self.replies: list[tuple[int, ToClient]] = []
-        """(session, message). An `Ended` answers whoever sent the command, or tells the session that it has ended."""
+        """(session, message), in order. The replica that has the client's connection sends it. `Ended` answers a
+        command of a session that is gone, or announces the session's end.
+        """

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The state as people ask for it: who holds what, who waits for whom, who is there. Plain values, and only so many.
+"""Answers operators' queries about the state: objects with their holders and waiters, sessions, and totals.
 
-It has no clock. Where it says in which `slot` or with which `fence` something came about, the replica, which has one,
-puts in its place for how long it has been so (`replicas/replica/queries.py`).
+Answers are plain values of bounded size. The state has no clock, so they give the `slot` or `fence` at which something
+began, and the replica turns that into an age (`replicas/replica/queries.py`).
 """
 
 from __future__ import annotations
@@ -23,33 +23,34 @@ from replicas.objects.wait_queue import Waiter
 __all__ = ["QUESTIONS", "SHOWN_MAX", "holder_of", "waiter_of"]
 
 WAITERS_MAX: Final = 50
-"""The most waiters that are listed of one object; their number is told in full."""
+"""The most waiters listed for one object; their count is always exact."""
 
 SHOWN_MAX: Final = 200
-"""The most characters of a label that are shown, which ours have at most. Logs of old hold any, as long as a frame,
-and one is repeated wherever its session stands."""
+"""The most characters of a label that are shown, which is all that our clients send. Old logs may hold labels as long
+as a frame, and a label is repeated wherever its session appears.
+"""
 
 
 def _locks(
     state: State, part: Any = "", most: Any = OBJECTS_LISTED_MAX, namespaces: Any = (), *_: Any
 ) -> list[dict[str, Any]]:
-    """The objects whose name contains `part`, with their holders and waiters. Where not all fit: the longest lines,
-    then what is broken or held. `namespaces`: patterns, as a grant has them.
+    """The objects whose name contains `part`, with their holders and waiters. If not all fit, those with the most
+    waiters come first, then broken ones, then held ones. `namespaces`: patterns, as in a grant.
     """
     text = str(part)  # once: it may be as long as a frame
     rights, most = Rights(namespaces=tuple(map(str, namespaces))), min(most, OBJECTS_LISTED_MAX)
-    # Sessions know what they wait for and hold, so no idle object is asked.
+    # Sessions know what they wait for and hold, so idle objects need not be examined.
     sessions, everything = state.sessions.values(), state.registry.objects.values()
-    lines = Counter(waiter.queue.owner for session in sessions for waiter in session.waits.values() if waiter.queue)
-    broken = (known for known in everything if known.fault is not None)
-    held = (known for session in sessions for known in session.holdings.values())
+    waiting = Counter(waiter.queue.owner for session in sessions for waiter in session.waits.values() if waiter.queue)
+    broken = (obj for obj in everything if obj.fault is not None)
+    held = (obj for session in sessions for obj in session.holdings.values())
     listed: dict[Replicated, None] = {}
-    for known in chain((known for known, _ in lines.most_common()), broken, held, everything):
-        if text in known.name and known.fault is not GONE and not rights.forbids_namespace(known.namespace):
+    for obj in chain((obj for obj, _ in waiting.most_common()), broken, held, everything):
+        if text in obj.name and obj.fault is not GONE and not rights.forbids_namespace(obj.namespace):
             if len(listed) >= most:
-                return [_object(state, known) for known in listed]
-            listed[known] = None
-    return [_object(state, known) for known in sorted(listed, key=lambda known: known.number)]
+                return [_object(state, obj) for obj in listed]
+            listed[obj] = None
+    return [_object(state, obj) for obj in sorted(listed, key=lambda obj: obj.number)]
 
 
 def _label(state: State, session: int) -> str:
@@ -57,12 +58,12 @@ def _label(state: State, session: int) -> str:
 
 
 def holder_of(state: State, shown: dict[str, Any]) -> dict[str, Any]:
-    """One of those that an object shows."""
+    """Adds the session's label to one of `Replicated.shown_holders`."""
     return shown | {"label": _label(state, shown["session"])}
 
 
 def waiter_of(state: State, waiter: Waiter) -> dict[str, Any]:
-    """One who waits."""
+    """Describes a waiter."""
     return {
         "session": waiter.session,
         "label": _label(state, waiter.session),
@@ -72,23 +73,23 @@ def waiter_of(state: State, waiter: Waiter) -> dict[str, Any]:
     }
 
 
-def _object(state: State, known: Replicated) -> dict[str, Any]:
+def _object(state: State, obj: Replicated) -> dict[str, Any]:
     return {
-        "kind": known.kind,
-        "namespace": known.namespace,
-        "name": known.name,
-        "lifetime": Lifetime(known.lifetime).name.lower(),
-        "attached": known.attached,
-        "holders": [holder_of(state, holder) for holder in islice(known.shown_holders(), WAITERS_MAX)],
-        "waiting": sum(map(len, known.queues)),
-        "waiters": [waiter_of(state, waiter) for waiter in islice(known.all_waiters(), WAITERS_MAX)],
-        "fault": None if known.fault is None else known.fault.message,
-        **known.summary(),
+        "kind": obj.kind,
+        "namespace": obj.namespace,
+        "name": obj.name,
+        "lifetime": Lifetime(obj.lifetime).name.lower(),
+        "attached": obj.attached,
+        "holders": [holder_of(state, holder) for holder in islice(obj.shown_holders(), WAITERS_MAX)],
+        "waiting": sum(map(len, obj.queues)),
+        "waiters": [waiter_of(state, waiter) for waiter in islice(obj.all_waiters(), WAITERS_MAX)],
+        "fault": None if obj.fault is None else obj.fault.message,
+        **obj.summary(),
     }
 
 
 def _sessions(state: State, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
-    """All, or the one that is wanted."""
+    """All sessions, or the one with id `wanted`."""
     sessions = state.sessions.values() if not wanted else filter(None, [state.sessions.get(wanted)])
     return [
         {
@@ -117,7 +118,7 @@ def _status(state: State, *_: Any) -> dict[str, Any]:
         "sessions": len(state.sessions),
         "objects": len(objects),
         "waiting": sum(len(session.waits) for session in state.sessions.values()),
-        "broken": sum(known.fault is not None for known in objects.values()),
+        "broken": sum(obj.fault is not None for obj in objects.values()),
         "fence": state.fence,
         "ballot_in_force": list(state.ballot_in_force),
     }

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What may stand in the log as a command, and its bytes: the clients' own frames, and the few that a leader adds.
+"""The commands in the log and their encoding: clients' own frames, and those that a leader adds.
 
-A leader's commands carry the ballot of their proposer inside the value, because apply judges them from the log alone:
-the ballot of an entry may differ from replica to replica (whoever learned it late has it at a later ballot), its value
-never does.
+A leader's commands carry the proposer's ballot inside the value. The ballot of an entry may differ between replicas
+(one that learned it late has a later ballot), so apply must not depend on it; the value never differs.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ __all__ = [
 
 
 class Expire(NamedTuple):
-    """The leader of ballot (round, replica) has not heard of `session` for its whole lease.
+    """The leader of ballot (round, replica) has not heard from `session` for a whole lease.
 
     Ignored unless that ballot is in force and `epoch` is the session's: a Resume that was chosen first has raised it.
     """
@@ -49,9 +48,10 @@ class Expire(NamedTuple):
 
 
 class Reset(NamedTuple):
-    """The leader of ballot (round, replica) has seen no session of `namespace` for one lease: its automatic objects go.
+    """The leader of ballot (round, replica) has seen no session of `namespace` for one lease: its automatic objects are
+    dropped.
 
-    Ignored unless that ballot is in force and `epoch` is the namespace's: a session that came since has raised it.
+    Ignored unless that ballot is in force and `epoch` is the namespace's: a session that joined since has raised it.
     """
 
     namespace: str
@@ -61,16 +61,14 @@ class Reset(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """An operator, or `dthreading.delete`, ends an object whatever its state. Its waiting callers are told."""
+    """An operator, or `dthreading.delete`, drops an object whatever its state. Its waiters get an error."""
 
     namespace: str
     name: str
 
 
 class Move(NamedTuple):
-    """A named object goes on in another namespace, where its users look for it now. Those who look for it in the former
-    one find it all the same.
-    """
+    """Moves a named object to another namespace. Look-ups in the old namespace still find it."""
 
     namespace: str
     name: str
@@ -78,13 +76,14 @@ class Move(NamedTuple):
 
 
 class Inherit(NamedTuple):
-    """Objects up to this number were made by programs of version 0.1.0. Said once; later ones change nothing."""
+    """Objects up to this number were made by programs of version 0.1.0. Only the first such entry counts."""
 
     until: int
 
 
 class Admit(NamedTuple):
-    """The replica of this directory shall have an id, and vote once it is near. The same directory has one id only.
+    """Gives an id to the replica of this data directory, which becomes a member once it has caught up. A directory gets
+    only one id.
 
     `replaces` is the member whose place it takes, or 0; `asked` says that an operator has named it.
     """
@@ -96,15 +95,15 @@ class Admit(NamedTuple):
 
 
 class Dismiss(NamedTuple):
-    """That newcomer shall not become a member."""
+    """Cancels the admission of a newcomer."""
 
     replica: int
 
 
 class Audit(NamedTuple):
-    """A leader: these parts of the state, as they are in this slot, are to be compared by all replicas.
+    """All replicas compare these parts of the state, as of this slot.
 
-    Changes nothing, so to a replica that does not know it, it is nothing as well.
+    It changes no state, so older replicas can ignore it.
     """
 
     sessions: tuple[tuple[int, tuple[int, ...]], ...]
@@ -113,31 +112,31 @@ class Audit(NamedTuple):
 
 
 class Define(NamedTuple):
-    """From now on users may make objects of this class. Nothing, unless the machine version is 2 or more."""
+    """Adds or replaces a user's class. Ignored below machine version 2."""
 
     namespace: str
     version: int
     program: bytes
     replaces: bool
-    """Another text of the same version gives way to it."""
+    """Whether it may replace different code with the same version."""
 
 
 class Forget(NamedTuple):
-    """Nobody may make or call objects of that class any more."""
+    """Removes a user's class: its objects can no longer be made or called."""
 
     namespace: str
     name: str
 
 
 class Tick(NamedTuple):
-    """A leader: it is so late, in milliseconds since 1970. For machine version 2 alone."""
+    """The leader's time, in milliseconds since 1970. Only in machine version 2."""
 
     now_ms: int
 
 
 class Adopt(NamedTuple):
-    """A leader: this is the state at `slot`, as a compressed snapshot. Nothing, unless it is the next entry after that
-    slot, at machine version 2.
+    """Replaces the state with the leader's, as a compressed snapshot of `slot`. Ignored unless it directly follows that
+    slot, in machine version 2.
     """
 
     slot: int
@@ -146,9 +145,9 @@ class Adopt(NamedTuple):
 
 class Hears(NamedTuple):
     """The leader of ballot (round, replica) may acknowledge keepalives of these sessions for as long as it leads, and
-    of others only once it has said so. It says that even if there are none yet.
+    of others only after it has logged them too. It logs one even if there are no sessions yet.
 
-    Changes nothing of the state, so to a replica that does not know it, it is nothing as well.
+    It changes no state, so older replicas can ignore it.
     """
 
     sessions: tuple[int, ...]
@@ -157,9 +156,10 @@ class Hears(NamedTuple):
 
 
 class Forced(NamedTuple):
-    """An operator has taken from a session the lock with that fence, or all that it had (fence 0), or has deleted that
-    object (session and fence 0), as an entry before this one did it. Changes nothing of the state, so to a replica that
-    does not know it, it is nothing as well.
+    """Records what an operator did by an earlier entry: released a session's hold with that fence, ended the session
+    (fence 0), or deleted the object (session and fence 0).
+
+    It changes no state, so older replicas can ignore it.
     """
 
     session: int
@@ -167,7 +167,7 @@ class Forced(NamedTuple):
     name: str
     fence: int
     by: str
-    """Who that was, for people."""
+    """The operator, for display."""
 
 
 Internal: TypeAlias = (
@@ -183,4 +183,4 @@ _INTERNAL_TAGS: Final[dict[int, type]] = {
 }  # fmt: skip
 
 codec: Final[Codec[Logged]] = Codec(_CLIENT_TAGS | _INTERNAL_TAGS)
-"""All that may stand in the log."""
+"""Encodes and decodes every command of the log."""

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who belongs to the group, as every replica knows it from the log: members, newcomers, and ids that are used up.
+"""The group's membership as the log records it: members, newcomers, and the ids that are used up.
 
-Ids are given here and nowhere else: each is one above the highest that the log has ever seen, so none is used twice,
-whatever became of its owner. Who votes is a configuration entry's business alone; a newcomer only has an id, an
-address, and the request to vote one day.
+Only this module assigns replica ids. Each is one above the highest ever in the log, so none is used twice.
+Configuration entries alone decide who votes; a newcomer has only an id, an address, and a request to become a member.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ from replicas.paxos.values import Configuration, Member
 __all__ = ["NEWCOMERS_MAX", "Newcomer", "Roster"]
 
 NEWCOMERS_MAX: Final = 16
-"""Newcomers at one time. A group of seven that is replaced as a whole has seven."""
+"""The most newcomers at one time. Replacing a whole group of seven needs seven."""
 
 GONE_MAX: Final = 256
-"""Addresses of former members that are remembered, for people's questions only: that an id is gone needs no memory."""
+"""The most addresses of former members that are remembered, for operators only: `has_left` needs none."""
 
 
 class Newcomer(NamedTuple):
-    """A replica that learns, and shall vote once it is near."""
+    """A learner that becomes a member once it has caught up."""
 
     id: int
     address: str
@@ -31,31 +30,29 @@ class Newcomer(NamedTuple):
     replaces: int
     """The member whose place it takes, or 0."""
     asked: bool
-    """Whether an operator has named it; else it came by itself."""
+    """Whether an operator has named it; otherwise it joined by itself."""
 
 
 class Roster:
-    """The replicated memory of who is who."""
-
     def __init__(self, configuration: Configuration | None = None) -> None:
         self.top = 0
-        """The highest id that was ever given."""
+        """The highest id ever assigned."""
         self.members: dict[int, Member] = {}
         self.newcomers: dict[int, Newcomer] = {}
         self.unasked: dict[int, None] = {}
-        """Members that came by themselves and that no operator has named since."""
+        """Members that joined by themselves and that no operator has named since."""
         self.gone: dict[int, str] = {}
         self.changes = 0
-        """Grows with each change, on this replica only: for whoever follows them."""
+        """Counts changes, so that observers notice them. Local to this replica."""
         if configuration is not None:
             self.configure(configuration)
 
     def configure(self, configuration: Configuration) -> None:
-        """From now on these are the members."""
+        """Makes these the members."""
         members = {member.id: member for member in configuration.members}
         for former in self.members.values():
             if former.id not in members:
-                self._is_gone(former.id, former.address)
+                self._record_gone(former.id, former.address)
         for newcomer in [self.newcomers.pop(replica) for replica in members if replica in self.newcomers]:
             if not newcomer.asked:
                 self.unasked[newcomer.id] = None
@@ -65,12 +62,12 @@ class Roster:
         self.changes += 1
 
     def admit(self, request: Admit) -> None:
-        """Gives an id to a replica that has none; for one that is known, notes what it asks for."""
+        """Assigns an id to a new replica; for a known one, updates its request."""
         self.changes += 1
         known = self.find(request.incarnation)
         if known in self.members:
             if request.asked and not request.replaces:
-                # Else it came in by itself just before: the member whose place was meant for it is to go yet.
+                # Otherwise it joined by itself just before, and the member that it was to replace must still go.
                 self.unasked.pop(known, None)
             return
         if known:
@@ -79,17 +76,17 @@ class Roster:
             self.newcomers[known] = newcomer._replace(replaces=replaces, asked=asked)
             return
         for other in [other for other in self.newcomers.values() if other.address == request.address]:
-            # Its directory was made anew since: whoever it was, it does not come back.
+            # The directory at that address was replaced, so this newcomer will not come back.
             self.dismiss(other.id)
         if len(self.newcomers) < NEWCOMERS_MAX:
             self.top += 1
             self.newcomers[self.top] = Newcomer(self.top, *request)
 
     def dismiss(self, replica: int) -> None:
-        """A newcomer will not become a member; its id is used up."""
+        """Removes a newcomer. Its id stays used up."""
         newcomer = self.newcomers.pop(replica, None)
         if newcomer is not None:
-            self._is_gone(replica, newcomer.address)
+            self._record_gone(replica, newcomer.address)
             self.changes += 1
 
     def find(self, incarnation: bytes) -> int:
@@ -99,10 +96,10 @@ class Roster:
         return {**newcomers, **members}.get(incarnation, 0)
 
     def has_left(self, replica: int) -> bool:
-        """Whether this id was given once and is nobody's any more. It stays so."""
+        """Whether this id was assigned once and is no longer in use. That is final."""
         return 0 < replica <= self.top and replica not in self.members and replica not in self.newcomers
 
-    def _is_gone(self, replica: int, address: str) -> None:
+    def _record_gone(self, replica: int, address: str) -> None:
         self.gone[replica] = address
         while len(self.gone) > GONE_MAX:
             del self.gone[next(iter(self.gone))]
@@ -110,12 +107,11 @@ class Roster:
     # --- for snapshots
 
     def dump(self) -> tuple[Any, ...]:
-        """As plain values."""
         members, newcomers = tuple(map(tuple, self.members.values())), tuple(map(tuple, self.newcomers.values()))
         return self.top, members, newcomers, tuple(self.unasked), tuple(self.gone.items())
 
     def load(self, top: int, members: Any, newcomers: Any, unasked: Any, gone: Any) -> None:
-        """What `dump` gave."""
+        """The inverse of `dump`."""
         self.top = top
         self.members = {fields[0]: Member(*fields) for fields in members}
         self.newcomers = {fields[0]: Newcomer(*fields) for fields in newcomers}

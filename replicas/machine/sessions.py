@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sessions and their call slots in the replicated state: each slot's last call and reply, so that a call happens once.
 
-At most once, from these fields alone: (session, call slot, number) names a call for ever and a call slot's numbers
-grow. So a number above the call slot's last is new, the last itself is a copy (answered again, or told that it is
-parked), and a lower one is a copy of something whose caller has moved on. Nothing here decides; the machine does.
+(session, call slot, number) identifies a call for ever, and the numbers of a call slot increase. So a higher number
+than the last is a new call, the same number is a duplicate (answered again, or told that it is parked), and a lower one
+is stale. This module only holds the data; `core` has the rules.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ __all__ = ["CallSlot", "Session", "Sessions", "parked", "refused"]
 
 
 def refused(call_slot: int, number: int, refusal: Refused) -> Reply:
-    """The reply by which a call raises."""
+    """The reply that makes a call raise."""
     return Reply(call_slot, number, int(Status.ERROR), refusal.value)
 
 
 def parked(call_slot: int, number: int) -> Reply:
-    """The reply that says: it waits."""
+    """The reply that says that a call is waiting."""
     return Reply(call_slot, number, int(Status.PARKED), None)
 
 
 class CallSlot:
-    """One call slot. At most one of `waiter` and `reply` is set; neither: the answer was acknowledged."""
+    """At most one of `waiter` and `reply` is set; neither: the answer was acknowledged."""
 
     __slots__ = ("number", "operation", "reply", "subject", "waiter")
 
@@ -34,14 +34,14 @@ class CallSlot:
         self.number = number
         self.waiter: Waiter | None = None
         self.reply: Reply | None = None
-        # What the answer handed out and who could take it back; None once the answer is acknowledged.
+        # The object and operation to tell when the answer is acknowledged or undone; None after that.
         self.subject: Replicated | None = None
         self.operation: Operation | None = None
 
     @property
-    def stands(self) -> bool:
-        """Whether an undo leaves its answer as it is: it gave nothing, or nothing that can be taken back. A grant whose
-        object is gone does not stand, since whoever undoes it takes a grant for one that was still on its way.
+    def is_final(self) -> bool:
+        """Whether an undo leaves the answer as it is, because it granted nothing that can be taken back. A grant whose
+        object is gone is not final: the client that undoes it would take it for a grant that was still on its way.
         """
         reply = self.reply
         if reply is None or (self.operation is not None and self.operation.undoable):
@@ -49,7 +49,7 @@ class CallSlot:
         return self.subject is not None or reply.status != Status.OK or reply.value is None or reply.value is False
 
     def settle(self, reply: Reply, subject: Replicated | None = None, operation: Operation | None = None) -> None:
-        """The call of this call slot is answered."""
+        """Records the answer to the current call."""
         self.waiter = None
         self.reply = reply
         self.subject = subject
@@ -57,7 +57,7 @@ class CallSlot:
 
 
 class Session:
-    """One client. `id` is the slot of its opening."""
+    """One client. `id` is the slot of its `Open`."""
 
     __slots__ = (
         "call_slots",
@@ -81,18 +81,18 @@ class Session:
         self.namespace = namespace
         self.label = label
         self.epoch = 1
-        """Raised by every Open and Resume that is applied: an Expire proposed before it has come too late."""
+        """Raised by every Open and Resume, which makes any Expire proposed earlier stale."""
         self.call_slots: dict[int, CallSlot] = {}
         self.handles: dict[int, Replicated | Refused] = {}
-        """What each handle means, or why it means nothing."""
+        """The object of each handle, or why its Attach was refused."""
         self.handle_top = 0
-        """The highest handle ever attached or detached: an Attach that comes again, or too late, is known by it."""
+        """The highest handle ever attached or detached, which exposes a duplicate or late Attach."""
         self.holdings: dict[int, Replicated] = {}
-        """By number, the objects that are to hear of the session's end, by when it came to have something there."""
+        """By number, the objects that must be told when the session ends, in the order of acquisition."""
         self.waits: dict[int, Waiter] = {}
         """By call slot, its parked calls in the order they parked."""
         self.namespaces: dict[str, None] = {}
-        """Its own namespace and all others that it has attached to objects of."""
+        """Its own namespace, and those of all objects that it has attached to."""
 
 
 class Sessions(dict[int, Session]):
@@ -103,19 +103,18 @@ class Sessions(dict[int, Session]):
         self._by_nonce: dict[bytes, Session] = {}
 
     def add(self, session: Session) -> None:
-        """A session that was just opened or restored."""
+        """Adds a session that was just opened or restored."""
         assert session.id not in self
         assert session.nonce not in self._by_nonce
         self[session.id] = session
         self._by_nonce[session.nonce] = session
 
     def drop(self, session: Session) -> None:
-        """It has ended."""
         del self[session.id]
         del self._by_nonce[session.nonce]
 
     def opened_with(self, nonce: bytes) -> Session | None:
-        """The session that this Open has opened before."""
+        """The session that an earlier Open with this nonce has opened."""
         return self._by_nonce.get(nonce)
 
     def label(self, session: int) -> str:

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicated state <-> bytes: the only file that knows what a snapshot looks like.
+"""The snapshot format: the replicated state <-> bytes.
 
-A snapshot is of one slot, and is written in slices while commands go on: before one touches a session or an object that
-is not serialized yet, that one's *image* is taken (copy on write). Images are written in one fixed order whenever they
+A snapshot shows one slot, and is written in slices while commands are applied. Before a command changes a session or an
+object that is not written yet, its *image* is taken (copy on write). Images are written in a fixed order whenever they
 were taken, so replicas with the same history write the same bytes.
 
-It is a row of records, each a length and a msgpack array that begins with what it is. A record belongs to the session
-or object that came last; nothing in it is longer than one answer or one queue item.
+A snapshot is a sequence of records, each a length and a msgpack array that begins with its type. A record belongs to
+the last session or object before it, and holds nothing longer than one answer or one queue item.
 """
 
 from __future__ import annotations
@@ -37,17 +37,15 @@ __all__ = [
 ]
 
 FORMAT: Final = 1
-"""Raised when a record's meaning changes; a snapshot of another format is refused by name."""
+"""Raised when a record's meaning changes; snapshots of another format are refused."""
 
 _LENGTH_BYTES: Final = 4
 
 _VALUE_WEIGHT: Final = 20
-"""One value of a row takes as long as so many bytes: the rows of a large object are many small ones."""
+"""Packing one value of a row takes as long as this many bytes; a large object has many small values."""
 
 
 class _Record(IntEnum):
-    """What a record is."""
-
     STATE = 0
     NAMESPACE = 1
     SESSION = 2
@@ -68,20 +66,20 @@ class _Record(IntEnum):
 
 
 def weight(record: tuple[Any, ...], body: bytes) -> int:
-    """How much of a slice a record takes up. `body` is the same as bytes."""
+    """How much of a slice's budget a record uses. `body` is the packed record."""
     is_row = record[0] is _Record.ROW and type(record[1]) is tuple
     return len(body) + (_VALUE_WEIGHT * (4 + len(record[1])) if is_row else 0)  # a row itself takes as long as four
 
 
 _SESSION: Final = pack_state((int(_Record.SESSION), *range(7)))[:2]
-"""How a session's record begins: so many fields, and what it is."""
+"""The first bytes of a session's record: the number of fields, and the type."""
 
 
 class SnapshotWriter:
-    """Writes the state as it is now, in slices.
+    """Writes the current state, in slices.
 
     Args:
-        state: tells the writer before it touches a session or an object, until the writer is done.
+        state: calls `save_session` or `save_object` before each change, until the writer is done.
 
     """
 
@@ -89,11 +87,11 @@ class SnapshotWriter:
         self._state = state
         self._sessions = dict(state.sessions)
         self._objects = dict(state.registry.numbers)
-        # Invariant: who is in _unsaved_... has not changed since the snapshot began.
+        # Invariant: what is in _unsaved_... has not changed since the snapshot began.
         self._unsaved_sessions = dict(self._sessions)
         self._unsaved_objects = dict(self._objects)
         self._images: dict[int, Iterator[tuple[Any, ...]]] = {}
-        """What was saved before its turn: of a session under its id, of an object under minus its number."""
+        """Images taken ahead of their turn: a session's under its id, an object's under minus its number."""
         namespaces = [
             (_Record.NAMESPACE, name, one.sessions, one.epoch) for name, one in state.registry.namespaces.items()
         ]
@@ -101,24 +99,24 @@ class SnapshotWriter:
         self.done = False
 
     def save_session(self, session: Session) -> None:
-        """It is about to change."""
+        """Takes its image, if that is still needed."""
         if self._unsaved_sessions.pop(session.id, None) is not None:
             self._images[session.id] = image_of_session(session, self._was_alive)
 
     def save_object(self, saved: Replicated) -> None:
-        """It is about to change."""
+        """Takes its image, if that is still needed."""
         if self._unsaved_objects.pop(saved.number, None) is not None:
             self._images[-saved.number] = image_of_object(saved)
 
     def save_all(self) -> None:
-        """All are."""
+        """Takes all remaining images."""
         for session in self._sessions.values():
             self.save_session(session)
         for saved in self._objects.values():
             self.save_object(saved)
 
     def step(self, budget: int) -> bytes:
-        """The next slice, of about `budget` bytes or what takes as long; b"" when all is written."""
+        """The next slice, of about `budget` in `weight`; b"" when all is written."""
         chunks: list[bytes] = []
         size = 0
         while size < budget and (record := next(self._records, None)) is not None:
@@ -130,13 +128,13 @@ class SnapshotWriter:
         return b"".join(chunks)
 
     def close(self) -> None:
-        """Nothing more is wanted of it."""
+        """Finishes or abandons the snapshot."""
         self.done = True
         self._state.snapshot_done(self)
 
-    def _was_alive(self, known: Replicated) -> bool:
-        """At the snapshot's slot: it may have been dropped before, and another one since."""
-        return known.number in self._objects
+    def _was_alive(self, obj: Replicated) -> bool:
+        """Whether it existed at the snapshot's slot; it may have been dropped before or since."""
+        return obj.number in self._objects
 
     def _in_order(self, head: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
         yield from head
@@ -149,11 +147,11 @@ class SnapshotWriter:
         yield (_Record.END,)
 
 
-# --- images: all of them copies, since the state goes on while they are read -----------------------------------
+# --- images: always copies, since the state changes while they are written --------------------------------------
 
 
 def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
-    """What there is one of: counters, settings, the digest of all that was answered, and who is a member."""
+    """The global records: counters, settings, digest, members, classes and moved names."""
     round, replica = state.ballot_in_force
     settings = state.limits.to_settings()
     counters = (state.applied, state.fence, state.registry.made)
@@ -175,9 +173,9 @@ def image_of_session(
     """A session's records.
 
     Args:
-        session: as it is now.
+        session: in its current state.
         is_alive: whether an object that it refers to has not been dropped.
-        handles: which of its handles, and nothing of its stakes, of which there may be as many; None: all of both.
+        handles: only these handles, and no holdings, which may be as many; None: all handles and holdings.
 
     """
     records: list[tuple[Any, ...]] = [
@@ -192,14 +190,14 @@ def image_of_session(
         operation = call_slot.operation.name if subject and call_slot.operation is not None else ""
         records.append((_Record.CALL_SLOT, number, call_slot.number, reply, subject, operation))
     for call_slot_number, waiter in session.waits.items():
-        who = (waiter.owner.number, waiter.operation.name)
-        records.append((_Record.WAIT, call_slot_number, waiter.number, *who, waiter.thread, waiter.payload))
+        identity = (waiter.owner.number, waiter.operation.name)
+        records.append((_Record.WAIT, call_slot_number, waiter.number, *identity, waiter.thread, waiter.payload))
     for handle in session.handles if handles is None else handles:
-        meaning = session.handles.get(handle)
-        if isinstance(meaning, Refused):
-            records.append((_Record.HANDLE, handle, 0, meaning.value))
-        elif meaning is not None and is_alive(meaning):
-            records.append((_Record.HANDLE, handle, meaning.number, None))
+        target = session.handles.get(handle)
+        if isinstance(target, Refused):
+            records.append((_Record.HANDLE, handle, 0, target.value))
+        elif target is not None and is_alive(target):
+            records.append((_Record.HANDLE, handle, target.number, None))
         else:
             records.append((_Record.HANDLE, handle, 0, GONE.value))
     if handles is None:
@@ -210,22 +208,22 @@ def image_of_session(
 
 def image_of_object(saved: Replicated) -> Iterator[tuple[Any, ...]]:
     """An object's records."""
-    who = (saved.number, saved.namespace, saved.name, saved.kind, saved.arguments, saved.lifetime)
+    identity = (saved.number, saved.namespace, saved.name, saved.kind, saved.arguments, saved.lifetime)
     fault = None if saved.fault is None else saved.fault.value
-    header = (_Record.OBJECT, *who, saved.attached, fault, saved.dump())
-    stands = [
+    header = (_Record.OBJECT, *identity, saved.attached, fault, saved.dump())
+    queued = [
         (_Record.QUEUED, index, waiter.session, waiter.call_slot)
         for index, queue in enumerate(saved.queues)
         for waiter in queue
     ]
-    return chain((header,), stands, ((_Record.ROW, row) for row in saved.dump_rows()))
+    return chain((header,), queued, ((_Record.ROW, row) for row in saved.dump_rows()))
 
 
-# --- and back ---------------------------------------------------------------------------------------------------
+# --- loading ----------------------------------------------------------------------------------------------------
 
 
 def load(state: State, chunks: Iterable[bytes]) -> None:
-    """Fills a new machine with what a writer has written, however the bytes are cut into chunks.
+    """Fills a new machine from a snapshot, however its bytes are split into chunks.
 
     Raises:
         ProtocolError: the bytes are no snapshot, are cut short, or are of another format.
@@ -238,7 +236,7 @@ def load(state: State, chunks: Iterable[bytes]) -> None:
 
 
 def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same snapshot, without what proves to the group whose a session is: for files that leave it."""
+    """The same snapshot without the sessions' nonces, which authenticate them: for files that leave the group."""
     for body in _bodies(chunks):
         if body[:2] == _SESSION:
             kind, id, _, *others = unpack_state(body)
@@ -263,7 +261,7 @@ def _bodies(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 class _Loader:
-    """Takes records in their order; what refers to something that comes later is linked at the end."""
+    """Takes the records in order, and resolves forward references at the end."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -272,7 +270,7 @@ class _Loader:
         self._object: Replicated | None = None
         self._links: list[tuple[Session, tuple[Any, ...]]] = []
         self._waiters: dict[tuple[int, int], Waiter] = {}
-        self._stands: list[tuple[Replicated, int, int, int]] = []
+        self._queued: list[tuple[Replicated, int, int, int]] = []
         self._ended = False
 
     def take(self, record: tuple[Any, ...]) -> None:
@@ -305,7 +303,7 @@ class _Loader:
             case _Record.QUEUED:
                 assert self._object is not None
                 index, session, call_slot = fields
-                self._stands.append((self._object, index, session, call_slot))
+                self._queued.append((self._object, index, session, call_slot))
             case _Record.ROW:
                 assert self._object is not None
                 self._object.load_row(fields[0])
@@ -348,8 +346,8 @@ class _Loader:
             raise ProtocolError("the snapshot is cut short")
         for session, (kind, *fields) in self._links:
             self._link(session, kind, fields)
-        for where, index, session_id, call_slot in self._stands:
-            where.queues[index].park(self._waiters.pop((session_id, call_slot)))
+        for obj, index, session_id, call_slot in self._queued:
+            obj.queues[index].park(self._waiters.pop((session_id, call_slot)))
         assert not self._waiters, "every waiter stands in a queue"
         self._state.registry.find_idle()
         for made in self._objects.values():

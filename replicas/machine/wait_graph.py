@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The wait-for graph, and the deadlocks in it. It reads the state, and changes nothing.
+"""The wait-for graph, and the search for deadlocks in it. It only reads the state.
 
 Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
-it holds up (`Waits`). So there are three sorts of nodes:
+it blocks (`Waits`). So there are three kinds of nodes:
 
-    a thread or task   ->  the calls that it cannot go on without
-    a parked call      ->  the threads that have to go on first, or the line that it stands in
-    a line             ->  the threads that have taken permits or tasks there
+    a thread or task   ->  the calls that block it
+    a parked call      ->  the threads that must proceed first, or its wait queue
+    a wait queue       ->  the threads that have taken permits or tasks there
 
-A node is stuck when one of its successors is; the line of a semaphore only when all are. A deadlock is a strongly
-connected set of nodes that are stuck by themselves: who merely waits behind it is not in it.
+A node is stuck when one of its successors is; a semaphore's queue only when all are. A deadlock is a strongly connected
+set of nodes that are stuck by themselves. Nodes that merely wait behind it are not part of it.
 
-What may take long is a generator, which yields after each small step.
+Long computations are generators that yield after each small step.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from replicas.objects.wait_queue import Waiter, WaitQueue
 __all__ = ["Graph", "Member", "Node", "blockers_of", "parked"]
 
 CHECKED_MAX: Final = 200
-"""So many nodes of a deadlock are looked at again in one go, whenever it is about to be told."""
+"""The most nodes of a deadlock that are checked again, in one step, before it is reported."""
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -39,7 +39,7 @@ Node: TypeAlias = Party | Waiter | WaitQueue
 
 
 class Member(NamedTuple):
-    """A parked call that has no timeout. They compare by age, the youngest last, alike on all replicas."""
+    """A parked call without a timeout. Members sort by age, the youngest last, alike on all replicas."""
 
     slot: int
     session: int
@@ -54,13 +54,12 @@ def parked(state: State, session: int, wait: Wait) -> Waiter | None:
 
 
 def blockers_of(waiter: Waiter) -> Blockers:
-    """Whom it waits for now."""
     queue = waiter.queue
     return Blockers() if queue is None or queue.owner.fault is not None else queue.owner.blockers(waiter)
 
 
 class Graph:
-    """Of one state, and of what clients have said at one time."""
+    """Built from one state and one round of clients' reports."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -69,25 +68,25 @@ class Graph:
         self._takers: dict[int, dict[Party, int]] = {}
         """By the number of the object."""
         self._signalling: dict[Waiter, list[Party]] = {}
-        """Who waits in that call for what it has itself, perhaps for another thread to give that back."""
+        """The threads that wait in that call for something they hold themselves, which another thread may release."""
         self._edges: dict[Node, list[Node]] = {}
         self._needs_all: dict[Node, bool] = {}
 
-    def add(self, said: Waits, slots: tuple[int, ...]) -> Steps[None]:
-        """What one client has said, and the slot in which each of these calls has parked."""
-        for wait, slot in zip(said.waits, slots, strict=False):
-            if (waiter := parked(self._state, said.session, wait)) is not None:
-                party = said.session, wait.thread
-                self.members[waiter] = Member(slot, said.session, wait)
+    def add(self, reported: Waits, slots: tuple[int, ...]) -> Steps[None]:
+        """Adds one client's report. `slots`: the slot in which each of its calls parked."""
+        for wait, slot in zip(reported.waits, slots, strict=False):
+            if (waiter := parked(self._state, reported.session, wait)) is not None:
+                party = reported.session, wait.thread
+                self.members[waiter] = Member(slot, reported.session, wait)
                 self._calls.setdefault(party, []).append(waiter)
                 if wait.may_signal:
                     self._signalling.setdefault(waiter, []).append(party)
             yield
-        for number, thread, count in said.takers:
-            self._takers.setdefault(number, {})[said.session, thread] = count
+        for number, thread, count in reported.takers:
+            self._takers.setdefault(number, {})[reported.session, thread] = count
 
     def deadlocks(self) -> Steps[list[list[Node]]]:
-        """All that there are."""
+        """Finds all deadlocks."""
         nodes: list[Node] = [*self._calls]
         for node in nodes:
             if node not in self._edges:
@@ -105,15 +104,15 @@ class Graph:
         return found
 
     def persists(self, deadlock: Collection[Node]) -> bool:
-        """Whether it is still one: the state goes on between steps, and after them."""
+        """Whether the deadlock still exists: the state changes during the search and after it."""
         for node in islice(deadlock, CHECKED_MAX):
             successors = dict.fromkeys(self._successors(node))
-            if any(former in deadlock and former not in successors for former in self._edges[node]):
+            if any(old in deadlock and old not in successors for old in self._edges[node]):
                 return False
         return True
 
     def waits_for(self, node: Node) -> Iterator[Waiter]:
-        """The next calls on each way from there."""
+        """The nearest parked calls on each path from that node."""
         for successor in self._edges[node]:
             yield from (successor,) if isinstance(successor, Waiter) else self.waits_for(successor)
 
@@ -130,27 +129,27 @@ class Graph:
             return []
         return [node.queue] if blockers.takers else [*blockers.threads]
 
-    def _takers_at(self, line: WaitQueue) -> list[Node]:
-        blockers = next(map(blockers_of, line), Blockers())
-        taken, said = blockers.takers or {}, self._takers.get(line.owner.number, {})
+    def _takers_at(self, queue: WaitQueue) -> list[Node]:
+        blockers = next(map(blockers_of, queue), Blockers())
+        taken, reported = blockers.takers or {}, self._takers.get(queue.owner.number, {})
         counts: Counter[int] = Counter()
-        for (session, _), count in said.items():
+        for (session, _), count in reported.items():
             counts[session] += count
-        self._needs_all[line] = blockers.one_will_do
+        self._needs_all[queue] = blockers.one_will_do
         if blockers.one_will_do and counts != Counter(taken):
-            return []  # somebody has one who is not known to wait
-        return [party for party in said if party[0] in taken]
+            return []  # a permit is held by a thread that is not known to wait
+        return [party for party in reported if party[0] in taken]
 
     def _stuck(self, nodes: Collection[Node]) -> Steps[dict[Node, list[Node]]]:
-        """Those of them that are stuck though all others go on, each with its predecessors."""
-        before: dict[Node, list[Node]] = {}
-        left: dict[Node, int] = {}  # so many more of its successors have to go on
+        """The nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors."""
+        predecessors: dict[Node, list[Node]] = {}
+        left: dict[Node, int] = {}  # how many more of its successors must proceed
         free = []
         for node in nodes:
             inside = [successor for successor in self._edges[node] if successor in nodes]
-            before.setdefault(node, [])
+            predecessors.setdefault(node, [])
             for successor in inside:
-                before.setdefault(successor, []).append(node)
+                predecessors.setdefault(successor, []).append(node)
             left[node] = len(inside)
             if inside and self._needs_all.get(node):
                 left[node] = int(len(inside) == len(self._edges[node]))
@@ -158,18 +157,18 @@ class Graph:
                 free.append(node)
             yield
         for node in free:
-            for predecessor in before.pop(node):
+            for predecessor in predecessors.pop(node):
                 left[predecessor] -= 1
                 if not left[predecessor]:
                     free.append(predecessor)
             yield
-        return before
+        return predecessors
 
-    def _components(self, before: dict[Node, list[Node]]) -> Steps[list[list[Node]]]:
-        """The strongly connected ones, by Kosaraju's algorithm."""
+    def _components(self, predecessors: dict[Node, list[Node]]) -> Steps[list[list[Node]]]:
+        """The strongly connected components, by Kosaraju's algorithm."""
         finished: list[Node] = []
-        unseen = dict.fromkeys(before, True)
-        path: list[tuple[Node | None, Iterator[Node]]] = [(None, iter(before))]
+        unseen = dict.fromkeys(predecessors, True)
+        path: list[tuple[Node | None, Iterator[Node]]] = [(None, iter(predecessors))]
         while path:
             node, successors = path[-1]
             if (successor := next(successors, None)) is None:
@@ -179,11 +178,11 @@ class Graph:
                 path.append((successor, iter(self._edges[successor])))
             yield
         components = []
-        unseen = dict.fromkeys(before, True)
+        unseen = dict.fromkeys(predecessors, True)
         for root in reversed(finished):
             if unseen.pop(root, False):
                 components.append(component := [root])
                 for member in component:
-                    component += [one for one in before[member] if unseen.pop(one, False)]
+                    component += [one for one in predecessors[member] if unseen.pop(one, False)]
                     yield
         return components

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated locks, queues and other objects: deterministic, one class for each kind.
 
-`base.py` has the base class, `wait_queue.py` the one wait queue; every other file is a primitive or a part of one. A
-class says all that the replicas know of its kind, and is listed here alone.
+`base.py` has the base class and `wait_queue.py` the wait queue; `registry.py` makes and drops objects. A class holds
+all that the replicas know of its kind, and is listed only here.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CLASSES: Final[tuple[type[Replicated], ...]] = (
 KINDS: Final = {cls.kind: cls for cls in _CLASSES}
 
 OPERATION_NAMES: Final = frozenset(name for cls in _CLASSES for name in cls.operations)
-"""Every name that any object can be called by."""
+"""The operations of all kinds."""
 
 READ_NAMES: Final = frozenset(name for cls in _CLASSES for name, one in cls.operations.items() if one.reads)
-"""Those of them that change nothing, in one object at least."""
+"""Those that are read-only in at least one kind."""

@@ -6,10 +6,10 @@
        +--(timeout, abort, the end of a waiting session)--> BROKEN <--(the action failed)--+
                                                             BROKEN --reset--> FILLING
 
-The last party completes it; if anybody brought an action, the last one who did runs it, in its own process, while the
-others wait. In the standard library the lock of the barrier is held meanwhile. So here: whoever comes then (a party of
-the next round, an abort, a reset) waits at the entrance until the action has ended, and is let in by the order it came;
-a timeout during the action comes too late to break anything. Draining takes no time: all are answered in one step.
+The last party fills it. If any party has an action, the last of those runs it in its own process while the others wait.
+The standard library holds the barrier's lock meanwhile. Likewise, calls that arrive then (a party of the next round, an
+abort, a reset) queue at the *entrance* until the action ends, and a timeout during the action does not break the
+barrier. There is no draining phase: all parties are answered in one step.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -29,7 +29,7 @@ BROKEN: Final = 2
 
 _PARTY: Final = 0
 _LATE: Final = 1
-"""A party whose time ran out at the entrance: it breaks the barrier when its turn comes."""
+"""A party that timed out at the entrance: it breaks the barrier when its turn comes."""
 _ABORT: Final = 2
 _RESET: Final = 3
 
@@ -49,15 +49,15 @@ class Barrier(Replicated):
         """Barrier(0), where Python allows it, never fills."""
         self.phase = FILLING
         self.runner: int | None = None
-        self.doomed = False
+        self.must_break = False
         """A party's session ended while the action ran: the barrier breaks when it is done."""
         self.arrived = WaitQueue(self)
-        self.gatekeeper = WaitQueue(self)
+        self.entrance = WaitQueue(self)
 
     @operation(undo=True, takes=True)
     def wait(self, call: Caller, has_action: bool, thread: int = 0) -> Any:
         if self.phase == ACTING:
-            return call.park(self.gatekeeper, (_PARTY, has_action), thread)
+            return call.park(self.entrance, (_PARTY, has_action), thread)
         if self.phase == BROKEN:
             raise Refused("broken")
         parked = call.park(self.arrived, (len(self.arrived), has_action), thread)
@@ -66,7 +66,7 @@ class Barrier(Replicated):
 
     @operation(takes=True, since=3)
     def meet(self, call: Caller, thread: int) -> Any:
-        """`asyncio.Barrier.wait`: a party that is withdrawn leaves, and the others wait on."""
+        """`asyncio.Barrier.wait`: a withdrawn party leaves without breaking the barrier."""
         return self.wait(call, False, thread)
 
     @operation
@@ -74,24 +74,24 @@ class Barrier(Replicated):
         """The party that was told to run the action has done so."""
         if self.runner != call.session:
             raise Refused("runtime", "this session runs no action of this barrier")
-        doomed = self.doomed
+        must_break = self.must_break
         self._end_action(ok=ok)
-        if ok and doomed:
+        if ok and must_break:
             raise Refused("broken")
 
     @operation
     def abort(self, call: Caller) -> Any:
-        """Breaks it for all who wait and all who come, until a reset."""
+        """Breaks it for current and future parties, until a reset."""
         if self.phase == ACTING:
-            return call.park(self.gatekeeper, (_ABORT, False))
+            return call.park(self.entrance, (_ABORT, False))
         self._break()
         return None
 
     @operation
     def reset(self, call: Caller) -> Any:
-        """As new. Whoever waits now hears that it broke."""
+        """Returns it to its initial state. Current waiters get BrokenBarrierError."""
         if self.phase == ACTING:
-            return call.park(self.gatekeeper, (_RESET, False))
+            return call.park(self.entrance, (_RESET, False))
         self._break()
         self.phase = FILLING
         return None
@@ -101,7 +101,7 @@ class Barrier(Replicated):
         """(parties, how many of them wait, broken)."""
         return (self.parties, self._waiting_count(), self.phase == BROKEN)
 
-    # --- how it goes on
+    # --- transitions
 
     def _waiting_count(self) -> int:
         return self.parties if self.phase == ACTING else len(self.arrived)
@@ -110,7 +110,7 @@ class Barrier(Replicated):
         if len(self.arrived) != self.parties:
             return
         for index, waiter in enumerate(self.arrived):
-            if waiter.payload[0] != index:  # somebody before it has left
+            if waiter.payload[0] != index:  # an earlier party has left
                 waiter.amend((index, waiter.payload[1]))
         for waiter in reversed(self.arrived):
             if waiter.payload[1]:
@@ -133,17 +133,17 @@ class Barrier(Replicated):
         assert self.phase == ACTING
         assert self.runner is not None
         self.machine.remove_holder(self.runner, self)
-        well = ok and not self.doomed
-        self.phase, self.runner, self.doomed = FILLING, None, False
-        if well:
+        succeeded = ok and not self.must_break
+        self.phase, self.runner, self.must_break = FILLING, None, False
+        if succeeded:
             self._release()
         else:
             self._break()
         self._let_in()
 
     def _let_in(self) -> None:
-        """The action has ended: whoever came meanwhile has its turn, until the next action begins."""
-        while self.phase != ACTING and (waiter := self.gatekeeper.unpark()) is not None:
+        """Runs the calls that arrived during the action, until the next action begins."""
+        while self.phase != ACTING and (waiter := self.entrance.unpark()) is not None:
             kind, has_action = waiter.payload
             if kind == _PARTY and self.phase == FILLING:
                 waiter.amend((len(self.arrived), has_action))
@@ -171,12 +171,12 @@ class Barrier(Replicated):
         return "Barrier.wait" if waiter.operation.name == "meet" else super().title(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
-        if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.gatekeeper):
+        if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.entrance):
             super().withdrawn(waiter)
         elif waiter.queue is self.arrived:
             if self.phase == FILLING:
                 self._break()
-            # Else the action runs: the verdict is how it ends.
+            # Else the action runs: its outcome decides the answer.
         elif waiter.payload[0] == _PARTY:
             waiter.amend((_LATE, False))
         elif waiter.payload[0] != _LATE:
@@ -188,10 +188,10 @@ class Barrier(Replicated):
         if self.phase == FILLING:
             self._break()
         elif self.phase == ACTING:
-            self.doomed = True
+            self.must_break = True
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        # An index stands. But who was to run the action and has gone will never report it.
+        # An index cannot be taken back. But a runner that has gone will never report its action.
         if self.runner == session and answer[1]:
             self._end_action(ok=False)
 
@@ -210,7 +210,7 @@ class Barrier(Replicated):
         return {"phase": phase, "parties": self.parties, "arrived": self._waiting_count()}
 
     def dump(self) -> tuple[Any, ...]:
-        return (self.phase, self.runner, self.doomed)
+        return (self.phase, self.runner, self.must_break)
 
     def load(self, state: tuple[Any, ...]) -> None:
-        self.phase, self.runner, self.doomed = state
+        self.phase, self.runner, self.must_break = state

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base class of replicated objects, and how a call from the wire is dispatched to one. Every primitive comes
-through here.
+"""The base class of replicated objects, and the `@operation` decorator that makes a method callable from the wire.
 
 A replicated object is an ordinary Python class:
 
@@ -27,10 +26,9 @@ A replicated object is an ordinary Python class:
         def dump(self) -> tuple[Any, ...]: ...
         def load(self, state: tuple[Any, ...]) -> None: ...
 
-Only methods marked `@operation` can be called from the wire. Their annotations are enforced by exact type before the
-method runs, so a method never meets an argument of a type that it did not ask for. A method must be deterministic: no
-clock, no chance, no `hash()`, no iteration over a set. What it raises besides `Refused` is our fault, and puts the
-object into quarantine.
+Only methods marked `@operation` can be called from the wire. Their arguments are checked against the annotations, by
+exact type, before they run. A method must be deterministic: no clock, no randomness, no `hash()`, no iteration over a
+set. Any exception but `Refused` is a bug of ours, and puts the object into quarantine.
 """
 
 from __future__ import annotations
@@ -67,7 +65,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Refused(Exception):
-    """The caller gets this as an exception: a code of `dthreading.errors`, and the details that its class keeps."""
+    """An error for the caller: a code of `dthreading.errors`, a message, and the details that its class takes."""
 
     def __init__(self, code: str, message: str = "", *details: Any) -> None:
         assert is_code(code), code
@@ -77,7 +75,7 @@ class Refused(Exception):
         self.details = details
 
     def fresh(self) -> Refused:
-        """A copy to raise, of one that is kept: an exception drags the frames of every raise along."""
+        """A copy to raise. A stored exception would keep the frames of every raise alive."""
         return Refused(self.code, self.message, *self.details)
 
     @property
@@ -87,37 +85,35 @@ class Refused(Exception):
 
 
 class _Parked:
-    """The type of `PARKED`."""
-
     def __repr__(self) -> str:
         return "PARKED"
 
 
 PARKED: Final = _Parked()
-"""What an operation returns whose answer comes later."""
+"""What an operation returns if its answer comes later."""
 
-FITTING_MAX: Final = 64
-"""Of one operation, so many combinations of types are remembered to fit; those of our own clients are a handful."""
+CHECKED_MAX: Final = 64
+"""The most combinations of argument types that one operation caches; our clients use a handful."""
 
 
 class Services(Protocol):
-    """What an object may ask of the state around it. The machine is the only one that provides it."""
+    """What an object may ask of the machine around it."""
 
     limits: Limits
     classes: Catalogue
-    """Those that users have written."""
+    """Users' classes."""
     now_ms: int
-    """The time that the log has told last, since 1970."""
+    """The latest time in the log, in milliseconds since 1970."""
     applied: int
     """The slot that is being applied."""
     timed: dict[int, Any]
-    """By number, the objects that are to hear of each `Tick`."""
+    """By number, the objects that are told of each `Tick`."""
 
     def next_fence(self) -> int:
         """The next value of the one fence counter: greater than every fence ever taken."""
 
     def parked(self, waiter: Waiter) -> None:
-        """The call waits from now on."""
+        """Records the waiter in its session."""
 
     def answer(self, waiter: Waiter, value: Any) -> None:
         """The parked call returns `value`."""
@@ -126,25 +122,25 @@ class Services(Protocol):
         """The parked call raises `refusal`."""
 
     def add_holder(self, session: int, holding: Replicated) -> None:
-        """`session` has something in `holding`, which is to hear of the session's end."""
+        """`holding.session_ended` is to be called when the session ends."""
 
     def remove_holder(self, session: int, holding: Replicated) -> None:
-        """It has nothing there any more."""
+        """The inverse of `add_holder`."""
 
     def touch(self, other: Replicated) -> None:
-        """The running operation is about to change an object other than its own."""
+        """Must be called before an operation changes an object other than its own: a snapshot may need it first."""
 
     def touch_session(self, session: int) -> None:
-        """A waiter of `session` is about to change."""
+        """The same before a waiter of `session` changes."""
 
     def pin(self, other: Replicated) -> None:
-        """`other` must not be dropped, as if somebody were attached to it."""
+        """Keeps `other` from being dropped, as an attachment does."""
 
     def unpin(self, other: Replicated) -> None:
         """Takes one `pin` back."""
 
     def attached(self, session: int, handle: int) -> Replicated:
-        """The object that `handle` means in `session`; raises Refused where it means none."""
+        """The object of `handle` in `session`; raises Refused if there is none."""
 
     def numbered(self, number: int) -> Replicated | None:
         """The object of that number, wherever it may have moved, if it exists."""
@@ -153,47 +149,43 @@ class Services(Protocol):
         """The object of that name, if it exists."""
 
     def tell_parked(self, waiter: Waiter) -> None:
-        """Its caller hears that it waits."""
+        """Tells the caller that it is waiting."""
 
     def recall(self, session: int, token: int) -> None:
-        """That session hears that what it keeps is wanted back."""
+        """Asks the session to give back the object that it keeps under `token`."""
 
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 
-    def notify_host(self, concerned: Replicated, tag: int, about: Any) -> None:
-        """Something has happened that the host of a user's object is to hear of."""
+    def notify_host(self, obj: Replicated, tag: int, about: Any) -> None:
+        """Passes a message about a user's object to the leader, for its host."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One name callable from the wire."""
+    """A method that can be called from the wire. See `operation` for the flags."""
 
     name: str
     function: Callable[..., Any]
     least: int
-    """The fewest arguments, and `most`: those with defaults may be left out from the end."""
+    """The fewest arguments: those with defaults may be left out."""
     most: int
     allowed: tuple[frozenset[type] | None, ...]
     """For each argument the exact types it may have; None: any plain value."""
     reads: bool
-    """Changes nothing, so it may be answered without an entry in the log."""
     undoable: bool
-    """Its answer hands something out that `Replicated.undo` can take back."""
     followed: bool
-    """Whether its answer has reached the caller is reported by `Replicated.acknowledged`."""
+    """Whether `Replicated.acknowledged` is called for it."""
     takes: bool
-    """It may take more of what clients share, so it is refused to who has too much. All others always go through."""
     since: int
-    """The machine version from which on it is there."""
 
-    fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
-    """Types of arguments that were found to fit: a short-cut, and no part of any state."""
+    _checked: set[tuple[type, ...]] = field(default_factory=set, compare=False)
+    """A cache of argument types that fit; not part of the state."""
 
     def argument_error(self, arguments: tuple[Any, ...]) -> str | None:
         """What is wrong with these arguments, if anything."""
         types = (*map(type, arguments),)
-        if types in self.fitting:
+        if types in self._checked:
             return None
         if not self.least <= len(arguments) <= self.most:
             return f"{self.name}() takes {self.least} to {self.most} arguments, not {len(arguments)}"
@@ -201,8 +193,8 @@ class Operation:
             if allowed is not None and given not in allowed:
                 names = " or ".join(sorted(one.__name__ for one in allowed))
                 return f"{self.name}(): argument {position} is {given.__name__}, not {names}"
-        if len(self.fitting) < FITTING_MAX:
-            self.fitting.add(types)
+        if len(self._checked) < CHECKED_MAX:
+            self._checked.add(types)
         return None
 
 
@@ -225,11 +217,11 @@ def operation(
 
     Args:
         function: the method, when the decorator is used without arguments.
-        reads: it changes nothing and never parks.
-        undo: what it hands out can be taken back by `Replicated.undo`, and is reported by `Replicated.acknowledged`.
-        follow: it stands, whoever withdraws it, and is reported all the same.
-        takes: it may park, or store something; a client beyond its share is refused it (`Operation.takes`).
-        since: the machine version that has brought it. Before, it is refused as replicas do that do not know it.
+        reads: it changes nothing and never parks, so it can be answered without a log entry.
+        undo: `Replicated.undo` can take back what it grants. Implies `follow`.
+        follow: `Replicated.acknowledged` is called when its answer has reached the caller.
+        takes: it may park or store something, so it is refused to a client over its quota. Others never are.
+        since: the machine version that added it. Below that it is refused, as by replicas that lack it.
 
     """
 
@@ -263,7 +255,7 @@ def _types_of(hint: Any) -> frozenset[type] | None:
 
 
 class Release(NamedTuple):
-    """The call by which a session ends its hold with that fence."""
+    """The call by which a session would end its hold with that fence."""
 
     session: int
     fence: int
@@ -272,7 +264,7 @@ class Release(NamedTuple):
 
 
 class Caller:
-    """One call while its operation runs. Not to be kept: what waits is the `Waiter` that `park` makes."""
+    """One call while its operation runs. Do not store it: `park` makes a `Waiter` for that."""
 
     __slots__ = ("_operation", "_owner", "call_slot", "number", "session")
 
@@ -284,7 +276,7 @@ class Caller:
         self.number = number
 
     def park(self, queue: WaitQueue, payload: Any = None, thread: int = 0) -> _Parked:
-        """Let the caller wait at the end of `queue`; the operation returns what this returns."""
+        """Puts the caller at the end of `queue`; the operation returns what this returns."""
         waiter = Waiter(self._owner, self._operation, self.session, self.call_slot, self.number, thread, payload)
         queue.park(waiter)
         self._owner.machine.parked(waiter)
@@ -292,35 +284,35 @@ class Caller:
 
 
 class Blockers(NamedTuple):
-    """Whom a waiter waits for: what deadlocks are found by. Nobody, where anybody may let it go on."""
+    """Whom a waiter waits for, for deadlock detection. Empty if anybody can unblock it."""
 
     threads: tuple[tuple[int, int], ...] = ()
-    """(session, thread) of each that has to go on first: it holds the object, or stands ahead in its line."""
+    """(session, thread) of each that must proceed first: it holds the object, or is ahead in the queue."""
     takers: Mapping[int, int] | None = None
-    """Instead of those: by session, how many it has taken. Which of its threads have them only its client knows."""
+    """Or, by session, the permits or tasks taken. Only the client knows which of its threads have them."""
     one_will_do: bool = False
-    """Whether it is enough that one of the takers goes on."""
+    """Whether it is enough that one of the takers proceeds."""
 
 
 class Replicated:
     """An object of the replicated state. See the module's docstring for how to write one."""
 
     kind: ClassVar[str]
-    """What `Attach.kind` calls it."""
+    """Its name in `Attach.kind`."""
     parameters: ClassVar[tuple[type, ...]] = ()
     parameters_text: ClassVar[str] = "no arguments"
     """The exact types of `Attach.arguments`, and how an error describes them."""
     since: ClassVar[int] = 0
-    """The machine version that has brought this kind, if it was not always there."""
+    """The machine version that added this kind."""
     excludes: ClassVar[bool] = False
-    """Whether its holders keep others out, and hear that they are lost when their sessions end."""
+    """Whether holders exclude others, and are told that they have lost it when their sessions end."""
     operations: ClassVar[dict[str, Operation]] = {}
     stored: Mapping[int, int] = {}
-    """The bytes that it has added to `usage`, by the session that has put them."""
+    """The bytes that it has added to `usage`, by the session that put them."""
     tells_parked = True
-    """Whether a call that parks here is known to have to wait."""
+    """Whether a parked call really has to wait, so that its caller can be told at once."""
     kept = 0
-    """The token under which its holder keeps it. Only he knows its state then, so each call goes to `defer`."""
+    """The token under which a session keeps it (see `Keepable`), or 0. While it is kept, calls go to `defer`."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -332,126 +324,126 @@ class Replicated:
             raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
         self.machine = machine
         self.arguments = arguments
-        """As the first Attach named them; another Attach must name the same."""
+        """Those of the first Attach; later ones must have the same."""
         self.queues: tuple[WaitQueue, ...] = ()
         # The rest belongs to the machine; objects leave it alone.
         self.number = 0
-        """Unique in the history of this state, and the object's name in snapshots."""
+        """Unique in the history of this state; snapshots refer to the object by it."""
         self.namespace = ""
         self.name = ""
         self.lifetime = int(Lifetime.NAMED)
         self.usage: Usage = NOWHERE
-        """Of its namespace: who parks at it, and what it stores, counts there."""
+        """That of its namespace, where its waiters and stored bytes are counted."""
         self.attached = 0
-        """Attachments and pins. While there are any the object is kept."""
+        """The number of attachments and pins. It is not dropped while there are any."""
         self.fault: Refused | None = None
         """Why every call is refused: the object broke (quarantine), or it is gone."""
 
-    # --- what a class must say
+    # --- what a class must define
 
     def is_initial(self) -> bool:
-        """Whether it is as it was made, so that dropping it would change nothing. (Waiters are looked for apart.)"""
+        """Whether it is in its initial state, so that dropping it changes nothing. Waiters are checked separately."""
         raise NotImplementedError
 
     def dump(self) -> tuple[Any, ...]:
-        """All of its state but its arguments, its queues and its rows, as plain values."""
+        """Its state as plain values, without its arguments, wait queues and rows."""
         raise NotImplementedError
 
     def load(self, state: tuple[Any, ...]) -> None:
         """The inverse of `dump`, on a new object."""
         raise NotImplementedError
 
-    # --- what a class may say
+    # --- what a class may define
 
     def admit(self, arguments: tuple[Any, ...]) -> bool:
-        """Whether an Attach with these arguments means this object. Raises Refused where its client may not use it."""
+        """Whether an Attach with these arguments matches this object. Raises Refused if the client may not use it."""
         return arguments == self.arguments
 
-    def named(self) -> None:
-        """It was just made, and has its name and namespace by now. Raises Refused where it cannot be had."""
+    def created(self) -> None:
+        """Called when a new object has its name and namespace. Raises Refused if it may not be made."""
 
     def dropped(self) -> None:
-        """It is no more."""
+        """Called when it is dropped."""
 
     def restored(self) -> None:
-        """All of it, and all else that a snapshot holds, is there."""
+        """Called when the whole snapshot is loaded."""
 
     def title(self, waiter: Waiter) -> str:
-        """What one of its callers waits in, for people."""
+        """The method that the waiter has called, for display."""
         return f"{self.kind}.{waiter.operation.name}"
 
     def dump_rows(self) -> Iterable[Any]:
-        """What there may be a million of, each a plain value that is never changed in place. Read after the object has
-        gone on, so it must be a copy.
+        """The state that may have a million parts, each an immutable plain value. The result is read while the object
+        changes, so it must be a copy.
         """
         return ()
 
     def load_row(self, row: Any) -> None:
-        """One of `dump_rows`, in order."""
+        """Loads one of `dump_rows`; they come in order."""
         raise NotImplementedError
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:  # noqa: ARG002
-        """(the answer,) to a call that a leader may answer before it is chosen: one that would succeed now, and whose
-        loss with its session is as if its process had died just before it. Changes no state.
+        """`(answer,)` if a leader may answer this call before it is chosen: it would succeed now, and losing it along
+        with its session looks as if the process had died just before the call. Changes no state.
         """
         return None
 
-    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for those that know
-        """Whether an `acquire` would only join the line, also behind a release that was foreseen. A leader is in no
-        hurry with that one. Changes no state.
+    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether an `acquire` would only join the queue, even after a foreseen release, so that the leader can delay
+        it. Changes no state.
         """
         return False
 
     def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
-        """In the place of that operation, while it is `kept`."""
+        """Runs instead of the operation while the object is `kept`."""
         raise NotImplementedError
 
     def withdrawn(self, waiter: Waiter) -> None:
-        """The caller's time is up and it waits for the verdict: answer it, now or later."""
+        """The caller has timed out and waits for the outcome: answer it, now or later."""
         waiter.leave()
         waiter.answer(False)
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
-        """The caller has gone (its thread, or its session) and was taken out of `queue`. It is not to be answered.
-        (None: it was on its way from one queue to another when the other one's object broke.)
+        """The caller's thread or session has gone, and it was removed from `queue`. Do not answer it. `queue` is None
+        if it was between two queues when an object broke.
         """
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        """The caller has gone before it could use the `answer` of an operation marked `undo`: take it back."""
+        """The caller has gone before it could use the `answer` of an operation marked `undo`: take the grant back."""
 
     def acknowledged(self, session: int, call_slot: int) -> None:
-        """The answer of an operation marked `undo` or `follow` has reached its caller, whose own it is from here on."""
+        """The answer of an operation marked `undo` or `follow` has reached its caller, and is final."""
 
     def session_ended(self, session: int) -> None:
-        """A session with a stake here has ended. None of its calls waits anywhere any more."""
+        """One of its `holders` has ended. All calls of that session are out of their queues already."""
 
     def reacquired(self, waiter: Waiter, fence: int) -> None:
-        """A lock in whose line a waiter of this object stood is the waiter's now."""
+        """A waiter of this object that was queued at a lock now holds that lock."""
         raise NotImplementedError
 
     def holders(self) -> Iterable[int]:
-        """The sessions with a stake here, each once, in a fixed order."""
+        """The sessions given to `add_holder`, each once, in a deterministic order."""
         return ()
 
     def shown_holders(self) -> Iterable[dict[str, Any]]:
-        """Each holder as a person who asks should see it: its "session", and the "fence" of a hold that has one."""
+        """Each holder as operators see it: its "session", and the "fence" of the hold if it has one."""
         return ({"session": session} for session in self.holders())
 
-    def releases(self, fence: int) -> list[Release]:  # noqa: ARG002 - of a lock
-        """What its holders would say to end the holds that an operator has seen, when `summary` had that "fence"."""
+    def releases(self, fence: int) -> list[Release]:  # noqa: ARG002 - for subclasses
+        """The calls that end the holds which an operator saw when `summary` had that "fence"."""
         return []
 
-    def blockers(self, waiter: Waiter) -> Blockers:  # noqa: ARG002 - for those that know
-        """Of a waiter in one of its queues. Asked by no call, and changes nothing."""
+    def blockers(self, waiter: Waiter) -> Blockers:  # noqa: ARG002 - for subclasses
+        """Whom a waiter in one of its queues waits for. Changes no state."""
         return Blockers()
 
     def summary(self) -> dict[str, Any]:
-        """What a person who asks should see, besides holders and waiters. Plain values."""
+        """What operators see of it besides holders and waiters, as plain values."""
         return {}
 
     # --- for the machine
 
     def all_waiters(self) -> Iterator[Waiter]:
-        """Everybody who stands in one of its queues."""
+        """The waiters in all of its queues."""
         for queue in self.queues:
             yield from queue

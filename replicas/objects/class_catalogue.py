@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The classes that a group knows, by namespace and name: one version of each."""
+"""The users' classes that a group has, by namespace and name: one version of each."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CLASSES_MAX: Final = 10_000
 """The most classes of one group. Each is some 20 KB in every snapshot."""
 
 REFUSALS_MAX: Final = 8
-"""So many are remembered until somebody asks."""
+"""The most refusals that are remembered until their senders ask."""
 
 
 class Definition:
@@ -28,24 +28,22 @@ class Definition:
         self.version = version
         self.data = data
         self.digest = program.digest if program.parts else ""
-        """Empty: a ready-made class, of which every text is as good as any other."""
+        """Empty for a ready-made class, which matches any digest."""
         self.environment = program.origin.environment
         self.identity = self.digest, version, self.environment
         """Defining a class again with the same identity changes nothing."""
         self.has_timers = b"\xa2at" in data
-        """Whether the word `at` stands in it."""
+        """Whether the name `at` occurs in the program."""
 
 
 class Catalogue:
-    """All of them."""
-
     def __init__(self) -> None:
         self.definitions: dict[tuple[str, str], Definition] = {}
         self.refusals: dict[tuple[str, int, bytes], str] = {}
-        """Why the latest that were refused were: for whoever has brought them, and no part of the state."""
+        """Why the latest definitions were refused, for their senders. Not part of the state."""
 
     def find(self, namespace: str, name: str, *, ready: bool = False) -> Definition | None:
-        """The class of that name there. `ready`: the ready-made ones are everywhere."""
+        """The class of that name. `ready`: include the ready-made classes, which every namespace has."""
         if ready and name.startswith(f"{READY}."):
             return _ready_made(name)
         return self.definitions.get((namespace, name))
@@ -57,7 +55,7 @@ class Catalogue:
             namespace: who may use it.
             version: above that of the present one, if there is one.
             data: the program.
-            replaces: another text of the same version is taken as well.
+            replaces: whether it may replace different code with the same version.
 
         """
         why = self._define(namespace, version, data, replaces=replaces)
@@ -70,24 +68,23 @@ class Catalogue:
         if len(data) > PROGRAM_BYTES_MAX:
             return f"a class of {len(data)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
         try:
-            coming = Definition(namespace, version, data)
+            new = Definition(namespace, version, data)
         except ProtocolError as error:
             return str(error)
-        known = self.find(namespace, coming.name)
+        known = self.find(namespace, new.name)
         if known is None and len(self.definitions) >= CLASSES_MAX:
             return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
-        if known is not None and (why := _objection(known, coming, replaces=replaces)):
+        if known is not None and (why := _objection(known, new, replaces=replaces)):
             return why
-        if known is None or known.identity != coming.identity:
-            self.definitions[namespace, coming.name] = coming
+        if known is None or known.identity != new.identity:
+            self.definitions[namespace, new.name] = new
         return ""
 
     def dump(self) -> list[tuple[Any, ...]]:
-        """As plain values."""
         return [(one.namespace, one.version, one.data) for one in self.definitions.values()]
 
     def load(self, namespace: str, version: int, data: bytes) -> None:
-        """One of `dump`."""
+        """Loads one of `dump`."""
         definition = Definition(namespace, version, data)
         self.definitions[namespace, definition.name] = definition
 
@@ -97,10 +94,10 @@ def _ready_made(name: str) -> Definition:
     return Definition("", 1, Program(name, ()).encode())
 
 
-def _objection(known: Definition, coming: Definition, *, replaces: bool) -> str:
-    if known.version > coming.version:
-        return f"the group has version {known.version} of {known.name}, and this is version {coming.version}"
-    if known.version == coming.version and known.digest != coming.digest and not replaces:
+def _objection(known: Definition, new: Definition, *, replaces: bool) -> str:
+    if known.version > new.version:
+        return f"the group has version {known.version} of {known.name}, and this is version {new.version}"
+    if known.version == new.version and known.digest != new.digest and not replaces:
         return (
             f"the group has another text of version {known.version} of {known.name}: a changed class has a higher"
             f" version, as in @replicated(version={known.version + 1})"

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Condition: waiters in two lines. They wait here to be notified, and then in their lock's own line to hold it again.
+"""Condition: its waiters queue here to be notified, and then in the lock's queue to hold the lock again.
 
-wait() is one command: it frees the lock and parks. notify(), or the caller's time running out, moves the waiter to the
-line of the lock; the answer comes when it holds the lock, as deep as before. A notify is never spent on a waiter that
-has gone: one that was notified and goes before it holds the lock hands its notify on, and so does one whose client has
-not shown that it knows: it may have been dead for a lease already when the notify came.
+wait() is one command, which frees the lock and parks. notify() or a timeout moves the waiter to the lock's queue, and
+it is answered when it holds the lock at its former depth.
+
+A notify is never spent on a waiter that has gone. A notified waiter that goes before it holds the lock passes its
+notify on. So does one whose session ends before it acknowledges the answer: it may have been dead for a whole lease
+when it was notified.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -21,8 +23,8 @@ from replicas.objects.wait_queue import Waiter, WaitQueue
 __all__ = ["Condition"]
 
 TOGETHER_MAX: Final = 65_000
-"""The most sessions and call slots that have not heard of their notifies in one record: an array has at most
-ELEMENTS_MAX elements. More of them are rows.
+"""The most sessions and call slots of `unacknowledged` in one snapshot record, since an array has at most ELEMENTS_MAX
+elements. With more, they are written as rows.
 """
 
 
@@ -36,10 +38,10 @@ class Condition(Replicated):
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
         # A waiter's payload is (depth to restore, notified, the lock's number).
-        # Invariant: whoever waits, here or in the lock's line, has pinned the lock and this condition.
+        # Invariant: each waiter, here or in the lock's queue, has pinned the lock and this condition.
         self.waiting = WaitQueue(self)
         # By session, the call slots whose answer says "notified" and may not have arrived. Invariant: none is empty.
-        self.unheard: dict[int, dict[int, None]] = {}
+        self.unacknowledged: dict[int, dict[int, None]] = {}
 
     @operation(follow=True, takes=True)
     def wait(self, call: Caller, lock: int, thread: int, fence: int | None) -> Any:
@@ -54,7 +56,7 @@ class Condition(Replicated):
 
     @operation
     def notify(self, call: Caller, lock: int, thread: int, n: int, fence: int | None) -> None:
-        """Notifies the first `n` who wait; all of them when `n` is -1."""
+        """Notifies the first `n` waiters; all of them if `n` is -1."""
         owned = self._owned(call, lock, thread, fence, "cannot notify on un-acquired lock")
         self.machine.touch(owned)
         self._notify(len(self.waiting) if n == -1 else n)
@@ -71,11 +73,11 @@ class Condition(Replicated):
             raise Refused("mismatch", f"Condition {self.name!r} is over {kind} {name!r} of {namespace!r}, not this one")
         return lock
 
-    def _owned(self, call: Caller, handle: int, thread: int, fence: int | None, complaint: str) -> Ownable:
+    def _owned(self, call: Caller, handle: int, thread: int, fence: int | None, message: str) -> Ownable:
         lock = self._lock(call.session, handle)
         lock.check_fence(fence)
         if not lock.owned_by(call.session, thread):
-            raise Refused("runtime", complaint)
+            raise Refused("runtime", message)
         return lock
 
     def _notify(self, n: int) -> None:
@@ -122,33 +124,33 @@ class Condition(Replicated):
         self.machine.touch(self)
         self._unpin(waiter)
         if waiter.payload[1]:
-            if waiter.session not in self.unheard:
+            if waiter.session not in self.unacknowledged:
                 self.machine.add_holder(waiter.session, self)
-            self.unheard.setdefault(waiter.session, {})[waiter.call_slot] = None
+            self.unacknowledged.setdefault(waiter.session, {})[waiter.call_slot] = None
         waiter.answer((waiter.payload[1], fence))
 
     def acknowledged(self, session: int, call_slot: int) -> None:
-        call_slots = self.unheard.get(session, {})
+        call_slots = self.unacknowledged.get(session, {})
         call_slots.pop(call_slot, None)
-        if session in self.unheard and not call_slots:
-            del self.unheard[session]
+        if session in self.unacknowledged and not call_slots:
+            del self.unacknowledged[session]
             self.machine.remove_holder(session, self)
 
     def session_ended(self, session: int) -> None:
-        self._notify(len(self.unheard.pop(session, ())))
+        self._notify(len(self.unacknowledged.pop(session, ())))
 
     def holders(self) -> tuple[int, ...]:
-        return tuple(self.unheard)
+        return tuple(self.unacknowledged)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        lock = self.machine.numbered(waiter.payload[2])  # notified or not, it needs that back
+        lock = self.machine.numbered(waiter.payload[2])  # notified or not, it needs the lock again
         return Blockers() if lock is None else lock.blockers(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
         if waiter.queue is self.waiting:
             waiter.leave()
             self._back_to_lock(waiter)
-        # Else it stands in the lock's line already, and its answer comes when it holds the lock.
+        # Else it is in the lock's queue already, and its answer comes when it holds the lock.
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
         self._unpin(waiter)
@@ -156,12 +158,12 @@ class Condition(Replicated):
             self._notify(1)
 
     def is_initial(self) -> bool:
-        return not self.unheard
+        return not self.unacknowledged
 
     def dump(self) -> tuple[Any, ...]:
         if not self._fits_one_record:
             return ()
-        return tuple((session, *call_slots) for session, call_slots in self.unheard.items())
+        return tuple((session, *call_slots) for session, call_slots in self.unacknowledged.items())
 
     def load(self, state: tuple[Any, ...]) -> None:
         for row in state:
@@ -170,18 +172,18 @@ class Condition(Replicated):
     def dump_rows(self) -> Iterable[Any]:
         if self._fits_one_record:
             return ()
-        unheard = ((session, list(call_slots)) for session, call_slots in self.unheard.items())
+        unacknowledged = ((session, list(call_slots)) for session, call_slots in self.unacknowledged.items())
         most = TOGETHER_MAX - 1
         return [
             (session, *call_slots[at : at + most])
-            for session, call_slots in unheard
+            for session, call_slots in unacknowledged
             for at in range(0, len(call_slots), most)
         ]
 
     def load_row(self, row: Any) -> None:
         session, *call_slots = row
-        self.unheard.setdefault(session, {}).update(dict.fromkeys(call_slots))
+        self.unacknowledged.setdefault(session, {}).update(dict.fromkeys(call_slots))
 
     @property
     def _fits_one_record(self) -> bool:
-        return sum(map(len, self.unheard.values()), len(self.unheard)) <= TOGETHER_MAX
+        return sum(map(len, self.unacknowledged.values()), len(self.unacknowledged)) <= TOGETHER_MAX

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a queue has handed out and to whom: the answers that may not have arrived, and the tasks that are not done.
+"""The items that a queue has delivered, by session: those not yet acknowledged, and the tasks that are not done.
 
-A getter's item passes through two stages. *Unacknowledged*: the answer may never have reached the client, so the item
-goes back to the head if the session ends, whatever the queue is. *Taken*: the client has it and is at work. Of taken
-items only a count is kept, unless the queue redelivers; then the items are kept until their `task_done`.
+A delivered item passes through two stages. *Unacknowledged*: the answer may never have reached the client, so in every
+kind of queue the item goes back to the head if the session ends. *Taken*: the client has it and works on it. Taken
+items are only counted, unless the queue redelivers; then they are stored until their `task_done`.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from replicas.objects.stores import ROW, Entry
 __all__ = ["Deliveries"]
 
 FORGET: Final = "forget"
-"""What becomes of an acknowledged item. SimpleQueue: nothing is kept."""
+"""The modes say what is stored of an acknowledged item. SimpleQueue: nothing."""
 COUNT: Final = "count"
-"""Queue: that one more is taken."""
+"""Queue: only a count."""
 KEEP: Final = "keep"
 """Queue(redeliver=True): the item itself."""
 
 
 class _Taker:
-    """What one session was handed."""
+    """The deliveries to one session."""
 
     __slots__ = ("call_slots", "count", "items", "threads")
 
     def __init__(self) -> None:
-        # Invariants: call slots holds the unacknowledged ones among items. threads orders the tickets of items by
+        # Invariants: call_slots holds the unacknowledged ones among items. threads orders the tickets of items by
         # thread. count is 0 unless COUNT.
         self.count = 0
         self.items: OrderedDict[int, tuple[int, int, Any]] = OrderedDict()
@@ -54,8 +54,8 @@ class _Taker:
         return entry
 
     def oldest(self) -> list[int]:
-        """The ticket of the oldest that the client may have, as a list of at most one. It cannot have a large item that
-        it is still fetching, which is on a call slot below 0.
+        """The ticket of the oldest item that the client may have, as a list of at most one. It cannot have a large item
+        that it is still fetching, whose call slot is negative.
         """
         tickets = (
             ticket
@@ -88,7 +88,7 @@ class Deliveries:
         return session in self.takers
 
     def handed(self, session: int, call_slot: int, thread: int, entry: Any) -> None:
-        """`entry` is the answer to a get of this call slot."""
+        """Records that `entry` answers the get of this call slot."""
         taker = self.takers.get(session)
         if taker is None:
             taker = self.takers[session] = _Taker()
@@ -102,7 +102,7 @@ class Deliveries:
         taker = self.takers.get(session)
         if taker is not None and call_slot in taker.call_slots:
             self._received(taker, taker.call_slots[call_slot])
-            self._tidy(session, taker)
+            self._drop_if_empty(session, taker)
 
     def _received(self, taker: _Taker, ticket: int) -> None:
         call_slot = taker.items[ticket][0]
@@ -114,17 +114,17 @@ class Deliveries:
             taker.count += 1
 
     def kept(self) -> Iterator[Entry]:
-        """What is held until its task is done."""
+        """The entries that are stored until their tasks are done."""
         if self.mode == KEEP:
             for taker in self.takers.values():
                 for _, _, entry in taker.items.values():
                     yield entry
 
     def done(self, session: int, thread: int) -> list[Entry]:
-        """A `task_done`: of the thread's oldest task, else of the session's. (Of another session's task nobody knows
-        which it is; the queue's own count is all that tells of it.)
+        """A `task_done` ends the thread's oldest task, or else the session's. (One for another session's task cannot be
+        attributed, and only lowers the queue's own count.)
 
-        Whoever says so has received what its earlier gets gave. Returns what was kept for it until now.
+        It also acknowledges the thread's earlier gets. Returns the entries that were stored for the task.
         """
         taker = self.takers.get(session)
         kept: list[Entry] = []
@@ -140,28 +140,26 @@ class Deliveries:
             else:
                 for ticket in taker.oldest():
                     taker.remove(ticket)
-        self._tidy(session, taker)
+        self._drop_if_empty(session, taker)
         return kept
 
     def taken_back(self, session: int, call_slot: int) -> list[Any]:
-        """The caller of that call slot has gone before it took its item: the item, as a list of at most one."""
+        """Undoes the get of that call slot. Returns its entry, as a list of at most one."""
         taker = self.takers.get(session)
         if taker is None or call_slot not in taker.call_slots:
             return []
         entry = taker.remove(taker.call_slots[call_slot])
-        self._tidy(session, taker)
+        self._drop_if_empty(session, taker)
         return [entry]
 
     def ended(self, session: int) -> tuple[list[Any], int]:
-        """The session has ended: what goes back to the head, in the order it was handed out, and how many tasks are
-        lost.
-        """
+        """Removes a session. Returns the entries to requeue, in the order of delivery, and the number of lost tasks."""
         taker = self.takers.pop(session, None)
         if taker is None:
             return [], 0
         return [entry for _, _, entry in taker.items.values()], taker.count
 
-    def _tidy(self, session: int, taker: _Taker) -> None:
+    def _drop_if_empty(self, session: int, taker: _Taker) -> None:
         if taker.is_empty:
             del self.takers[session]
 

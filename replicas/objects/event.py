@@ -14,7 +14,7 @@ __all__ = ["Event"]
 
 
 class Event(Replicated):
-    """`threading.Event`. Whoever waits when it is set is answered, even if it is cleared at once."""
+    """`threading.Event`. `set` answers all current waiters, even if it is cleared at once."""
 
     kind = "Event"
 
@@ -26,24 +26,21 @@ class Event(Replicated):
 
     @operation(takes=True)
     def wait(self, call: Caller, thread: int = 0) -> Any:
-        """Answers True; False when the caller's time runs out first."""
+        """Answers True; False if the caller times out first."""
         return True if self.flag else call.park(self.waiting, None, thread)
 
     @operation
     def set(self, call: Caller) -> None:
-        """Answers everybody who waits."""
         self.flag = True
         for waiter in self.waiting.unpark_all():
             waiter.answer(True)
 
     @operation
     def clear(self, call: Caller) -> None:
-        """Whoever comes from here on waits."""
         self.flag = False
 
     @operation(reads=True)
     def is_set(self, call: Caller) -> bool:
-        """The flag."""
         return self.flag
 
     def is_initial(self) -> bool:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What locks and semaphores share: a session that alone knows one may *keep* it.
+"""Kept locks and semaphores: the only session attached to one may *keep* it, and use it without calls to the group.
 
-The keeper holds all of it, and lets its threads take turns without a word. Any call recalls it, and waits until the
-keeper has given it back and said what its threads hold.
+The keeper holds the lock, or all permits, and its threads take turns locally. Any call recalls the object, and is
+deferred until the keeper has given it back and reported what its threads hold.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ __all__ = ["Keepable"]
 
 
 class Keepable(Replicated):
-    """Each kind has its operation `keep(token)`. While it is kept, the keeper is its one holder, and the payload of
-    each waiter is the arguments of its call.
+    """Each subclass has an operation `keep(token)`. While the object is kept, the keeper is its only holder, and each
+    waiter's payload is the arguments of its call.
     """
 
     excludes = True
@@ -28,19 +28,19 @@ class Keepable(Replicated):
 
     @operation(since=3)
     def give_back(self, call: Caller, token: int, held: int) -> None:
-        """It is kept no more. `held`: the keeper's thread that holds the lock, or how many permits its threads have."""
+        """Ends the keeping. `held`: the keeper's thread that holds the lock, or how many permits its threads hold."""
         if token and self.kept == token and call.session in self.holders():
             self._stop_keeping(held)
 
-    def _come_back(self, held: int, *, lost: bool) -> None:
-        """The keeper holds only that from now on. Nobody waits. `lost`: its session has ended."""
+    def _take_back(self, held: int, *, lost: bool) -> None:
+        """Reduces the keeper's hold to `held`. The queue is empty. `lost`: the keeper's session has ended."""
         raise NotImplementedError
 
     def _stop_keeping(self, held: int, *, lost: bool = False) -> None:
-        """The calls that were deferred happen in their order, as if they came now."""
+        """Runs the deferred calls in order, as if they arrived now."""
         deferred = list(self.waiting.unpark_all())
         self.kept = 0
-        self._come_back(held, lost=lost)
+        self._take_back(held, lost=lost)
         for waiter in deferred:
             self.machine.touch_session(waiter.session)
             call = Caller(self, waiter.operation, waiter.session, waiter.call_slot, waiter.number)
@@ -71,7 +71,7 @@ class Keepable(Replicated):
         if not self.kept:
             super().withdrawn(waiter)
         elif waiter.operation.name == "acquire":
-            waiter.amend((False, *waiter.payload[1:]))  # it may be free, and then nobody has waited in vain
+            waiter.amend((False, *waiter.payload[1:]))  # make it non-blocking: the lock may turn out to be free
 
     def dropped(self) -> None:
         if self.kept:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock and RLock: one holder, one line of waiters, a new fence at every grant.
+"""Lock and RLock: one holder, one wait queue, a new fence at every grant.
 
-A holder is (session, thread); the thread is a token minted by the client and means something within its session only.
-For a Lock the thread is kept for people to see: any thread of any client may release it, as in `threading`.
+A holder is (session, thread); the thread is a token from the client, unique only within its session. A Lock records the
+thread only for display: any thread of any client may release it, as in `threading`.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -22,13 +22,13 @@ class Ownable(Keepable):
     """What Lock and RLock share, and what a Condition needs of either."""
 
     _foreseen = 0
-    """No part of the state: the fence whose release this replica has answered early."""
+    """The fence whose release this replica has answered early. Not part of the state."""
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
         # Invariants: the holder's session is alive. bool(waiting) implies that there is a holder. count > 0 exactly
         # when there is a holder and it is not kept. `fence` is that of the latest grant, and stays when a holder
-        # releases; it is 0 when a holder was lost and nobody followed, so that whoever names the old fence hears
+        # releases; it is 0 when a holder was lost and nobody followed, so that a call with the old fence gets
         # LockLost. While it is kept `thread` is the token.
         self.owner: int | None = None
         self.thread = 0
@@ -45,11 +45,11 @@ class Ownable(Keepable):
         """(session, thread, fence, depth) of the hold; None when it is free."""
         return None if self.owner is None else (self.owner, self.thread, self.fence, self.count)
 
-    # --- while one process alone uses it
+    # --- keeping: see `Keepable`
 
     @operation(undo=True, takes=True, since=3)
     def keep(self, call: Caller, token: int) -> Any:
-        """Waits for its turn as `acquire` does, and answers the fence; False: others know the lock, or want it."""
+        """Waits as `acquire` does, and answers the fence; False if other sessions are attached or waiting."""
         if not token or not self.machine.is_alone(call.session, self):
             return False
         if self.owner is not None:
@@ -57,7 +57,7 @@ class Ownable(Keepable):
         self.kept = token
         return self._take(call.session, token, 0)
 
-    def _come_back(self, held: int, *, lost: bool) -> None:
+    def _take_back(self, held: int, *, lost: bool) -> None:
         if held:
             self.thread, self.count = held, 1  # with the same fence
         else:
@@ -66,7 +66,7 @@ class Ownable(Keepable):
             self.fence = 0
 
     def _is_keeping_refused(self, waiter: Waiter) -> bool:
-        """Of the first in line, who has left it."""
+        """Whether the waiter just taken from the queue asks to keep the lock and may not."""
         return waiter.operation.name == "keep" and (
             bool(self.waiting) or not self.machine.is_alone(waiter.session, self)
         )
@@ -84,7 +84,7 @@ class Ownable(Keepable):
         return depth
 
     def readmit(self, waiter: Waiter) -> None:
-        """A Condition's waiter wants the lock again: now if it is free, else at the end of the line.
+        """Gives the lock back to a Condition's waiter: now if it is free, otherwise by queueing it.
 
         Its payload begins with the depth to restore. Its owner's `reacquired` is called when it holds the lock.
         """
@@ -94,12 +94,12 @@ class Ownable(Keepable):
             self.waiting.park(waiter)
 
     def check_fence(self, fence: int | None) -> None:
-        """Whoever names a fence that is not the latest one has lost what it held."""
+        """Raises if the caller names a fence that is not the latest: it has lost its hold."""
         if fence is not None and fence != self.fence:
             raise Refused("lock_lost", f"{self.kind} {self.name!r}: the hold with fence {fence} was lost")
 
     def is_held_as(self, session: int, thread: int, fence: int | None) -> bool:
-        """Whether that caller has the very hold that it names."""
+        """Whether that caller has exactly the hold that it names."""
         return self.owner == session and self.fence == fence and self.count > 0 and self.owned_by(session, thread)
 
     # --- how it changes hands
@@ -113,7 +113,7 @@ class Ownable(Keepable):
         return fence
 
     def _pass_on(self) -> None:
-        """The holder holds it no more: the first in line does, if anybody waits."""
+        """Ends the hold, and grants the lock to the first waiter, if any."""
         assert self.owner is not None
         self.machine.remove_holder(self.owner, self)
         self.owner, self.thread, self.count = None, 0, 0
@@ -135,7 +135,7 @@ class Ownable(Keepable):
             waiter.owner.reacquired(waiter, fence)
 
     def _granted(self, waiter: Waiter, fence: int) -> Any:
-        """The answer to an acquire of ours that had to wait."""
+        """The answer to an acquire that had to wait."""
         return fence
 
     # --- hooks of `Replicated`
@@ -170,9 +170,9 @@ class Ownable(Keepable):
         return [{"session": session, "fence": self.fence} for session in self.holders()]
 
     def releases(self, fence: int) -> list[Release]:
-        return [Release(session, fence, *self._releasing()) for session in self.holders() if fence == self.fence]
+        return [Release(session, fence, *self._release_call()) for session in self.holders() if fence == self.fence]
 
-    def _releasing(self) -> tuple[str, tuple[Any, ...]]:
+    def _release_call(self) -> tuple[str, tuple[Any, ...]]:
         return "release", (self.fence,)
 
     def blockers(self, waiter: Waiter) -> Blockers:
@@ -195,7 +195,7 @@ class Ownable(Keepable):
 
 
 class Lock(Ownable):
-    """`threading.Lock`. Acquired, its answer is the fence."""
+    """`threading.Lock`. `acquire` answers the fence."""
 
     kind = "Lock"
 
@@ -214,7 +214,7 @@ class Lock(Ownable):
         self._pass_on()
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
-        """Once for each hold: of two threads that release it together, the second is to hear that it is refused."""
+        """Only once for each hold: of two threads that release it at once, the second must get an error."""
         if operation != "release" or self.fence == self._foreseen or not self.is_held_as(session, 0, arguments[0]):
             return None
         self._foreseen = self.fence
@@ -225,7 +225,7 @@ class Lock(Ownable):
 
 
 class RLock(Ownable):
-    """`threading.RLock`. Acquired, its answer is (fence, depth); the fence is that of the outermost acquire."""
+    """`threading.RLock`. `acquire` answers (fence, depth); the fence is that of the outermost acquire."""
 
     kind = "RLock"
 
@@ -278,7 +278,7 @@ class RLock(Ownable):
     def owned_by(self, session: int, thread: int) -> bool:
         return self.owner == session and self.thread == thread and not self.kept
 
-    def _releasing(self) -> tuple[str, tuple[Any, ...]]:
+    def _release_call(self) -> tuple[str, tuple[Any, ...]]:
         return "release_save", (self.thread, self.fence)  # whatever its depth
 
     def _check_owner(self, call: Caller, fence: int | None, thread: int) -> None:

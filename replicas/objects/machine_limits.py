@@ -13,19 +13,20 @@ from dthreading.wire.codec import pack, unpack
 __all__ = ["CLASSES_SINCE", "HOSTS_SINCE", "MACHINE_VERSION", "Limits"]
 
 MACHINE_VERSION: Final = 3
-"""What this code can apply. Behaviour that changes between versions asks `Limits.machine_version`, which a
-configuration entry raises once every replica runs code that knows it."""
+"""The highest version that this code can apply. Behaviour that differs between versions checks
+`Limits.machine_version`, which a configuration entry raises once every replica supports it.
+"""
 
 CLASSES_SINCE: Final = 2
-"""Users' own classes."""
+"""The version that added users' classes."""
 
 HOSTS_SINCE: Final = 3
-"""Their methods run once, in a leader's host."""
+"""From this version on their methods run once, in the leader's host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What a configuration entry's settings say; what they leave out stays at these defaults."""
+    """The settings of a configuration entry, with the defaults for those that it omits."""
 
     machine_version: int = 1
     fence_floor: int = 0
@@ -51,5 +52,5 @@ class Limits:
         return cls(**{name: given[name] for name in known if type(given.get(name)) is int and given[name] >= 0})
 
     def to_settings(self) -> bytes:
-        """The bytes that say this, for a configuration entry."""
+        """The inverse of `from_settings`."""
         return pack({field.name: getattr(self, field.name) for field in fields(self)})

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock: many readers or one writer, and one line for both. Each grant is a hold with a fence of its own.
+"""ReadWriteLock: many readers or one writer, in one wait queue. Each grant is a hold with its own fence.
 
-Nobody overtakes who waits. So a waiting writer keeps later readers out, and neither side can starve the other.
+No call overtakes a waiter. So a waiting writer blocks later readers, and neither side can starve the other.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -17,7 +17,7 @@ from replicas.objects.wait_queue import Waiter, WaitQueue
 __all__ = ["ReadWriteLock"]
 
 HOLDS_MAX: Final = 10_000
-"""Of one session at one lock. No process has as many threads, and a client that never releases must not fill memory."""
+"""Per session and lock. No process has as many threads, and a client that never releases must not fill memory."""
 
 
 class Hold(NamedTuple):
@@ -28,7 +28,7 @@ class Hold(NamedTuple):
 
 
 class ReadWriteLock(Replicated):
-    """Acquired, its answer is the fence. How deep a thread is in a hold is its client's business."""
+    """`acquire` answers the fence. The client counts a thread's recursion depth."""
 
     kind = "ReadWriteLock"
     since = 3
@@ -36,7 +36,7 @@ class ReadWriteLock(Replicated):
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        # Invariants: while a hold writes, all holds are one thread's. The first who waits does not fit.
+        # Invariants: while a hold writes, all holds are one thread's. The first waiter does not fit.
         self.holds: dict[int, dict[int, Hold]] = {}
         """By session and fence."""
         self.writing = 0
@@ -49,7 +49,7 @@ class ReadWriteLock(Replicated):
         holds = self.holds.get(call.session, {})
         if len(holds) >= HOLDS_MAX:
             raise Refused("limit", f"a session has at most {HOLDS_MAX} holds of one ReadWriteLock (HOLDS_MAX)")
-        # In line, a thread that has as much already would wait for itself.
+        # A thread that already has such a hold would wait for itself in the queue.
         is_inside = Hold(thread, writes=True) in holds.values() or Hold(thread, writes) in holds.values()
         if is_inside or (not self.waiting and self._fits(writes)):
             return self._grant(call.session, Hold(thread, writes))
@@ -79,7 +79,7 @@ class ReadWriteLock(Replicated):
         return fence
 
     def _end(self, session: int, fence: int) -> bool:
-        """Whether there was such a hold."""
+        """Ends that hold. Returns whether it existed."""
         hold = self.holds.get(session, {}).pop(fence, None)
         if hold is None:
             return False
@@ -87,11 +87,11 @@ class ReadWriteLock(Replicated):
         if not self.holds[session]:
             del self.holds[session]
             self.machine.remove_holder(session, self)
-        self._let_in()
+        self._grant_waiting()
         return True
 
-    def _let_in(self) -> None:
-        """From the head of the line, for as long as they fit."""
+    def _grant_waiting(self) -> None:
+        """Grants from the head of the queue for as long as the waiters fit."""
         while (first := next(iter(self.waiting), None)) is not None and self._fits(first.payload):
             first.leave()
             first.answer(self._grant(first.session, Hold(first.thread, first.payload)))
@@ -100,36 +100,36 @@ class ReadWriteLock(Replicated):
 
     def withdrawn(self, waiter: Waiter) -> None:
         super().withdrawn(waiter)
-        self._let_in()  # the readers behind a writer who gives up
+        self._grant_waiting()  # readers may be queued behind a writer that gives up
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
-        self._let_in()
+        self._grant_waiting()
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         self._end(session, answer)
 
     def session_ended(self, session: int) -> None:
         self.writing -= sum(hold.writes for hold in self.holds.pop(session, {}).values())
-        self._let_in()
+        self._grant_waiting()
 
     def holders(self) -> tuple[int, ...]:
         return tuple(self.holds)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        if self._fits(waiter.payload):  # a reader among readers, so the first in line is a writer
+        if self._fits(waiter.payload):  # a reader among readers, so the first waiter is a writer
             first = next(iter(self.waiting))
             return Blockers(((first.session, first.thread),))
         return Blockers(tuple(dict.fromkeys((session, thread) for session, _, thread, _ in self.dump_rows())))
 
     def shown_holders(self) -> Iterable[dict[str, Any]]:
         for session, fence, thread, writes in self.dump_rows():
-            yield {"session": session, "fence": fence, "thread": thread, "operation": _side(writes)}
+            yield {"session": session, "fence": fence, "thread": thread, "operation": _side_name(writes)}
 
     def releases(self, fence: int) -> list[Release]:
-        return [Release(session, own, "release", (own,)) for session, own, *_ in self.dump_rows() if own <= fence]
+        return [Release(session, held, "release", (held,)) for session, held, *_ in self.dump_rows() if held <= fence]
 
     def title(self, waiter: Waiter) -> str:
-        return f"{_side(waiter.payload)}.acquire"
+        return f"{_side_name(waiter.payload)}.acquire"
 
     def summary(self) -> dict[str, Any]:
         return {"fence": max(map(max, self.holds.values()), default=0)}
@@ -141,7 +141,7 @@ class ReadWriteLock(Replicated):
         return ()
 
     def load(self, state: tuple[Any, ...]) -> None:
-        """All of it is in its rows."""
+        """All its state is in rows."""
 
     def dump_rows(self) -> list[tuple[int, int, int, bool]]:
         return [(session, fence, *hold) for session, holds in self.holds.items() for fence, hold in holds.items()]
@@ -152,5 +152,5 @@ class ReadWriteLock(Replicated):
         self.writing += writes
 
 
-def _side(writes: bool) -> str:
+def _side_name(writes: bool) -> str:
     return "ReadWriteLock.writer" if writes else "ReadWriteLock.reader"

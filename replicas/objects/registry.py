@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names -> objects, and how long each lives: the only file that makes an object or drops one.
+"""Objects by name, and their lifetimes: the only module that makes or drops one.
 
-An object is kept while somebody is attached to it or waits at it. When the last one leaves, a PRIVATE one is dropped,
-and so is any other that is in its initial state: making it anew would change nothing. AUTOMATIC ones are dropped
-whatever their state one lease after the last session that used their namespace (`reset`).
+An object exists while it has attachments or waiters. After that a PRIVATE one is dropped, and so is any other that is
+in its initial state, since making it again would change nothing. AUTOMATIC ones are dropped whatever their state one
+lease after the last session that used their namespace (`reset`).
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ GONE: Final = Refused("gone", "the object was deleted, or has ended with the las
 
 
 class Namespace:
-    """The sessions that use a namespace, and the objects that end one lease after the last of them."""
+    """The number of sessions that use a namespace, and the objects that are dropped one lease after the last."""
 
     __slots__ = ("automatic", "epoch", "sessions")
 
     def __init__(self) -> None:
         self.sessions = 0
         self.epoch = 0
-        """The slot in which a session joined last: a Reset proposed before that has come too late."""
+        """The slot in which a session last joined, which makes any Reset proposed earlier stale."""
         self.automatic: dict[int, Replicated] = {}
 
 
@@ -45,26 +45,26 @@ class Registry:
         self._machine = machine
         self.objects: dict[tuple[str, str], Replicated] = {}
         self.numbers: dict[int, Replicated] = {}
-        """The same by their numbers, in the order in which they were made."""
+        """The same by number, in the order of creation."""
         self.namespaces: dict[str, Namespace] = {}
         self.idle: dict[str, int] = {}
         """Namespaces without sessions that have automatic objects, with their epochs: what a leader may reset."""
         self.made = 0
-        """How many objects there have ever been: the next one's number."""
+        """How many objects have ever been made: the latest one's number."""
         self.inherited: int | None = None
         """The number of the last object that was made by programs of version 0.1.0; None: nobody has asked yet."""
         self.usages: dict[str, Usage] = {}
-        """What each namespace takes that has objects."""
+        """The usage of each namespace that has objects."""
         self._putters: dict[int, int] = {}
         self.moved: dict[tuple[str, str], str] = {}
-        """Where a name is meant that was used in another namespace before."""
-        self.suspects: list[Replicated] = []
-        """What `sweep` will look at."""
+        """For (old namespace, name), the namespace that the object was moved to."""
+        self.marked: list[Replicated] = []
+        """The objects that the next `sweep` checks."""
 
     # --- objects
 
     def attach(self, wanted: Attach) -> Replicated:
-        """The object that this attachment means, made if need be, with one attachment more.
+        """Finds or makes the object, and counts one more attachment.
 
         Raises:
             Refused: it is another kind, has other arguments, is gone, or its name is too long.
@@ -83,7 +83,7 @@ class Registry:
             raise Refused("mismatch", _mismatch(found, wanted))
         self._machine.touch(found)
         if wanted.lifetime < found.lifetime:
-            self._outlive(found, wanted.lifetime)
+            self._extend_lifetime(found, wanted.lifetime)
         found.attached += 1
         return found
 
@@ -97,12 +97,12 @@ class Registry:
         self.made += 1
         made.number = self.made
         made.namespace, made.name, made.lifetime = wanted.namespace, wanted.name, wanted.lifetime
-        made.named()
+        made.created()
         self.put(made)
         return made
 
     def find(self, namespace: str, name: str) -> Replicated | None:
-        """The object of that name, wherever it has gone."""
+        """The object of that name, following moves."""
         return self.objects.get((self.namespace_of(namespace, name), name))
 
     def namespace_of(self, namespace: str, name: str) -> str:
@@ -112,9 +112,9 @@ class Registry:
         return namespace
 
     def move(self, namespace: str, name: str, to: str) -> None:
-        """It goes on in the namespace `to`, unless the name is taken there."""
+        """Moves a named object to the namespace `to`, unless the name is taken there."""
         found = self.objects.get((namespace, name))
-        is_taken = (to, name) in self.objects or (to, name) in self.moved  # the latter would lead in a circle
+        is_taken = (to, name) in self.objects or (to, name) in self.moved  # the latter would make a cycle
         if found is None or found.lifetime != Lifetime.NAMED or is_taken:
             return
         self._machine.touch(found)
@@ -126,63 +126,63 @@ class Registry:
         self.moved[namespace, name] = to
 
     def put(self, made: Replicated) -> None:
-        """An object that was just made or restored takes its place."""
+        """Adds an object that was just made or restored."""
         self.objects[made.namespace, made.name] = made
         self.numbers[made.number] = made
         self._count(made)
         if made.lifetime == Lifetime.AUTOMATIC:
             self.namespaces[made.namespace].automatic[made.number] = made
 
-    def _count(self, placed: Replicated) -> None:
-        usage = self.usages.get(placed.namespace)
+    def _count(self, obj: Replicated) -> None:
+        usage = self.usages.get(obj.namespace)
         if usage is None:
-            usage = self.usages[placed.namespace] = Usage(self._putters)
+            usage = self.usages[obj.namespace] = Usage(self._putters)
         usage.objects += 1
-        usage.waiters += sum(map(len, placed.queues))
-        for putter, size in placed.stored.items():
-            usage.weigh(putter, size)
-        placed.usage = usage
+        usage.waiters += sum(map(len, obj.queues))
+        for putter, size in obj.stored.items():
+            usage.add_bytes(putter, size)
+        obj.usage = usage
 
-    def _discount(self, leaving: Replicated) -> None:
-        usage, leaving.usage = leaving.usage, NOWHERE
+    def _discount(self, obj: Replicated) -> None:
+        usage, obj.usage = obj.usage, NOWHERE
         usage.objects -= 1
-        usage.waiters -= sum(map(len, leaving.queues))
-        for putter, size in leaving.stored.items():
-            usage.weigh(putter, -size)
+        usage.waiters -= sum(map(len, obj.queues))
+        for putter, size in obj.stored.items():
+            usage.add_bytes(putter, -size)
         if not usage.objects:
-            del self.usages[leaving.namespace]
+            del self.usages[obj.namespace]
 
-    def _outlive(self, found: Replicated, lifetime: int) -> None:
+    def _extend_lifetime(self, found: Replicated, lifetime: int) -> None:
         if found.lifetime == Lifetime.AUTOMATIC:
             del self.namespaces[found.namespace].automatic[found.number]
         found.lifetime = lifetime
         if lifetime == Lifetime.AUTOMATIC:
             self.namespaces[found.namespace].automatic[found.number] = found
 
-    def release(self, released: Replicated) -> None:
+    def release(self, obj: Replicated) -> None:
         """One attachment or pin less."""
-        self._machine.touch(released)
-        assert released.attached > 0
-        released.attached -= 1
-        self.suspect(released)
+        self._machine.touch(obj)
+        assert obj.attached > 0
+        obj.attached -= 1
+        self.mark_for_sweep(obj)
 
-    def suspect(self, suspected: Replicated) -> None:
-        """Something that kept it may have gone: it is looked at when the command has been applied."""
-        if not suspected.attached:
-            self.suspects.append(suspected)
+    def mark_for_sweep(self, obj: Replicated) -> None:
+        """It may be unused now: `sweep` checks that when the command has been applied."""
+        if not obj.attached:
+            self.marked.append(obj)
 
     def sweep(self) -> None:
-        """Drops the suspects that nothing keeps."""
-        suspects, self.suspects = self.suspects, []
-        for suspected in suspects:
-            if suspected.attached or any(suspected.queues) or suspected.fault is GONE:
+        """Drops the marked objects that are unused."""
+        marked, self.marked = self.marked, []
+        for obj in marked:
+            if obj.attached or any(obj.queues) or obj.fault is GONE:
                 continue
-            initial = suspected.fault is None and suspected.is_initial()
-            if initial or suspected.lifetime == Lifetime.PRIVATE:
-                self.drop(suspected)
+            initial = obj.fault is None and obj.is_initial()
+            if initial or obj.lifetime == Lifetime.PRIVATE:
+                self.drop(obj)
 
     def drop(self, dropped: Replicated) -> None:
-        """It is no more. Nobody waits at it."""
+        """Removes an object that has no waiters."""
         self._machine.touch(dropped)
         for session in tuple(dropped.holders()):
             self._machine.remove_holder(session, dropped)
@@ -193,7 +193,7 @@ class Registry:
         self._discount(dropped)
         if dropped.lifetime == Lifetime.AUTOMATIC:
             del self.namespaces[dropped.namespace].automatic[dropped.number]
-            self._settle_namespace(dropped.namespace)
+            self._check_idle(dropped.namespace)
 
     # --- namespaces
 
@@ -211,10 +211,10 @@ class Registry:
         known = self.namespaces[namespace]
         assert known.sessions > 0
         known.sessions -= 1
-        self._settle_namespace(namespace)
+        self._check_idle(namespace)
         return namespace in self.idle
 
-    def _settle_namespace(self, namespace: str) -> None:
+    def _check_idle(self, namespace: str) -> None:
         known = self.namespaces[namespace]
         if known.sessions:
             return
@@ -225,11 +225,11 @@ class Registry:
             del self.namespaces[namespace]
 
     def find_idle(self) -> None:
-        """After a restore: which namespaces wait for their reset."""
+        """Computes `idle` after a restore."""
         self.idle = {name: known.epoch for name, known in self.namespaces.items() if not known.sessions}
 
     def reset(self, namespace: str, epoch: int) -> None:
-        """Puts the automatic objects of an idle namespace back, unless a session has come since `epoch`."""
+        """Drops the automatic objects of an idle namespace, unless a session has joined since `epoch`."""
         if self.idle.get(namespace) != epoch:
             return
         for automatic in list(self.namespaces[namespace].automatic.values()):
@@ -243,12 +243,12 @@ def _mismatch(found: Replicated, wanted: Attach) -> str:
         what = f"was made with other arguments of {own}()" if own == other else f"is a {own}, not a {other}"
         return f"{wanted.name!r} in namespace {wanted.namespace!r} {what}"
     return (
-        f"{wanted.name!r} in namespace {wanted.namespace!r} is a {_call(found.kind, found.arguments)},"
-        f" not a {_call(wanted.kind, wanted.arguments)}"
+        f"{wanted.name!r} in namespace {wanted.namespace!r} is a {_describe(found.kind, found.arguments)},"
+        f" not a {_describe(wanted.kind, wanted.arguments)}"
     )
 
 
-def _call(kind: str, arguments: tuple[object, ...]) -> str:
+def _describe(kind: str, arguments: tuple[object, ...]) -> str:
     if kind == "Object":  # of a user's class
         kind, arguments = str(arguments[0] if arguments else kind)[:ARGUMENTS_SHOWN], ()
     return f"{kind}({', '.join(map(repr, arguments))[:ARGUMENTS_SHOWN]})"

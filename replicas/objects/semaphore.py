@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Semaphore and BoundedSemaphore: permits, who has taken how many, and what of that returns when a session ends."""
+"""Semaphore and BoundedSemaphore: permits, how many each session has taken, and their return when it ends."""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -18,9 +18,9 @@ __all__ = ["BoundedSemaphore", "Semaphore"]
 class Semaphore(Keepable):
     """`threading.Semaphore`.
 
-    A session's permits (what it took less what it gave) return when it ends. But where a semaphore counts things that
-    one program makes and another uses up, a dead user's takes must not come back as things that nobody made: once any
-    session has given more than it took, nothing returns any more.
+    A session's permits (acquired minus released) return when it ends. But a semaphore may be a *counter* of things that
+    one program produces and another consumes, and a dead consumer's permits must not come back as things that nobody
+    produced. So once any session has released more than it acquired, no permits return.
     """
 
     kind = "Semaphore"
@@ -35,9 +35,9 @@ class Semaphore(Keepable):
         # positive count only, and nobody when the semaphore is a counter. A keeper has taken all.
         self.available: int = arguments[0]
         self.taken: dict[int, int] = {}
-        self.is_counter = not self.available  # what nobody made cannot be taken
+        self.is_counter = not self.available  # it starts empty, so every permit is produced by a release
         self.undone = 0
-        """Grants of before that were undone while it is kept. Their permits come when it is back."""
+        """Earlier grants that were undone while it is kept. Their permits return when it is given back."""
 
     @operation(undo=True, takes=True)
     def acquire(self, call: Caller, blocking: bool, thread: int = 0) -> Any:
@@ -49,8 +49,8 @@ class Semaphore(Keepable):
 
     @operation
     def release(self, call: Caller, n: int, taken_in: int = 0) -> None:
-        """Gives `n` permits, taken before or not. `taken_in`: the session in which they were, as far as is known. If
-        that one is over they have come back by themselves: unless nothing does, as where things are counted.
+        """Adds `n` permits, acquired or not. `taken_in`: the session that acquired them, if known. If that session has
+        ended they have returned already, unless this is a counter.
         """
         if n < 1:
             raise Refused("value", "n must be one or more")
@@ -67,7 +67,7 @@ class Semaphore(Keepable):
         return self.available
 
     def check_bound(self, n: int) -> None:
-        """Refuses a release that is too much."""
+        """Raises Refused if releasing `n` would exceed the bound."""
 
     def _add(self, n: int) -> None:
         self.available += n
@@ -111,16 +111,16 @@ class Semaphore(Keepable):
         try:
             self.check_bound(1)
         except Refused:
-            return  # somebody else has released what this caller took; then all are free, and no account has any
+            return  # another caller has released this permit, so all are free and `taken` is empty
         self._gave(session, 1)
         self._add(1)
 
-    # --- while one process alone uses it
+    # --- keeping: see `Keepable`
 
     @operation(undo=True, takes=True, since=3)
     def keep(self, call: Caller, token: int) -> Any:
-        """Waits until all permits are free, holding nobody up, and answers the token; False: others know the semaphore,
-        or it is a counter, whose permits must outlive whoever would keep them.
+        """Waits until all permits are free, without blocking others, and answers the token. False if other sessions are
+        attached, or if it is a counter, whose permits must outlive the keeper.
         """
         if not token or not self._may_keep(call.session) or (self.available and self.waiting):
             return False
@@ -134,7 +134,7 @@ class Semaphore(Keepable):
         self.kept = token
         return token
 
-    def _come_back(self, held: int, *, lost: bool) -> None:
+    def _take_back(self, held: int, *, lost: bool) -> None:
         ((keeper, permits),) = self.taken.items()
         if free := permits - min(max(held, 0), permits):
             self._gave(keeper, free)
@@ -146,13 +146,13 @@ class Semaphore(Keepable):
     # --- hooks of `Replicated`
 
     def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
-        """Permits that this session has taken: its end would give them back, too."""
+        """Only for permits that this session has taken, since its end would return them too."""
         if operation != "release" or arguments[1:] != (session,) or self.kept:
             return None
         return (None,) if 0 < arguments[0] <= self.taken.get(session, 0) else None
 
     def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
-        # The first in line may have his permit on its way.
+        # The first waiter's permit may be on its way.
         return not self.kept and len(self.waiting) > 1 and arguments[:1] == (True,)
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The three orders in which a queue keeps its entries. Nothing here knows of callers.
+"""The three orders in which a queue stores its entries: FIFO, LIFO and by priority.
 
-An entry is (priority, serial, item, putter); the serial grows with every put, so equal priorities are first come, first
-served, and an entry that comes back stands where it stood. The putter is a session, and 0 after a snapshot.
+An entry is (priority, serial, item, putter). The serial grows with every put, so equal priorities are first come, first
+served, and a requeued entry gets its old place. The putter is a session, or 0 after loading a snapshot.
 """
 
 from __future__ import annotations
@@ -18,20 +18,21 @@ __all__ = ["ROW", "Entry", "Fifo", "Lifo", "Sorted", "Store"]
 Entry: TypeAlias = tuple[Any, int, bytes, int]
 
 ROW: Final = slice(3)
-"""What a snapshot has of an entry."""
+"""The part of an entry that snapshots store."""
 
 BLOCK_MAX: Final = 1024
 """The longest block of `Sorted`: inserting moves at most this many pointers, and a million entries are 2000 blocks."""
 
 OLDER_MAX: Final = 1024
-"""So many older entries are passed in search of one that is to be taken out. Only what came back lies above it, and one
-that is gone must not cost a look at a million."""
+"""The most older entries that `take_out` passes before it gives up. Only requeued entries can lie after the one it
+seeks, and an entry that is gone must not cost a scan of a million.
+"""
 
 _last: Final = itemgetter(-1)
 
 
 class Store(Protocol):
-    """What a queue needs of its order. `append` may raise TypeError, and then has changed nothing."""
+    """What a queue needs of its storage. `append` may raise TypeError, and then has changed nothing."""
 
     def __len__(self) -> int: ...
     def append(self, entry: Entry) -> None: ...
@@ -91,10 +92,10 @@ class Lifo(Fifo):
 
 
 class Sorted:
-    """The smallest first, by Python's own `<` on priorities.
+    """The smallest first, by Python's own `<` on priorities, in sorted blocks.
 
     Not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter gets
-    the error. Here every comparison is made when an entry comes; popping makes none. Kept in sorted blocks.
+    the error. Here all comparisons are made on insertion.
     """
 
     def __init__(self) -> None:
@@ -129,7 +130,7 @@ class Sorted:
         return entry
 
     def put_back(self, entries: list[Entry]) -> None:
-        """Each to where it stood. What was put meanwhile may not compare with it: such an entry goes to the head."""
+        """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
         for entry in reversed(entries):
             try:
                 self.append(entry)
@@ -144,7 +145,7 @@ class Sorted:
             index = bisect_left(self._blocks, before, key=_last)
             block = self._blocks[index]
             position = bisect_left(block, before)
-        except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another sort
+        except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another type
             return None
         if block[position][1] != serial:
             return None

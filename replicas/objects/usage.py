@@ -1,28 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the objects of one namespace take of the replicas' memory. It follows from the state, and is in no snapshot."""
+"""Counts the objects, waiters and bytes of each namespace, for quotas. Derived from the state; not in snapshots."""
 
 from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["NOWHERE", "Usage", "add"]
+__all__ = ["NOWHERE", "Usage", "add_count"]
 
 
-def add(sums: dict[int, int], who: int, n: int) -> None:
-    """So much more for `who`. Nothing is kept of those who have nothing."""
-    n += sums.get(who, 0)
+def add_count(sums: dict[int, int], key: int, n: int) -> None:
+    """Adds `n` to the sum of `key`, and removes a sum that becomes 0."""
+    n += sums.get(key, 0)
     if n:
-        sums[who] = n
+        sums[key] = n
     else:
-        sums.pop(who, None)
+        sums.pop(key, None)
 
 
 class Usage:
-    """Counted where it changes, so that it costs nothing to look at.
+    """Updated at each change, so that reading it is free.
 
     Args:
-        putters: the bytes in all queues by the session that has put them, which all namespaces share. Whose it is that
-            was there before this replica's snapshot is not known: it stands under 0.
+        putters: the bytes in all queues by the session that put them, shared by all namespaces. Bytes loaded from
+            a snapshot have no known session, and count under 0.
 
     """
 
@@ -31,25 +31,23 @@ class Usage:
     def __init__(self, putters: dict[int, int]) -> None:
         self.objects = 0
         self.waiters = 0
-        """Calls that wait at one of them."""
+        """Calls that wait at these objects."""
         self.bytes = 0
-        """Of the items in its queues, and of those that wait for room there."""
+        """The size of the items in its queues, and of those whose putters wait for room."""
         self.putters = putters
 
-    def weigh(self, putter: int, n: int) -> None:
-        """A queue holds `n` bytes more of that session."""
+    def add_bytes(self, putter: int, n: int) -> None:
+        """Counts `n` more bytes put by that session."""
         self.bytes += n
-        add(self.putters, putter, n)
+        add_count(self.putters, putter, n)
 
 
 class _Uncounted(Usage):
-    """Where nothing is counted."""
-
     __slots__ = ()
 
-    def weigh(self, putter: int, n: int) -> None:
+    def add_bytes(self, putter: int, n: int) -> None:
         """Nothing to do."""
 
 
 NOWHERE: Final = _Uncounted({})
-"""Where objects count that have no place in any namespace, not yet or no more. Nobody looks at it."""
+"""The usage of objects that are not, or no longer, in a namespace. It is never read."""

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An object of a user's own class, as replicas have it: bytes that none of them looks into, and the calls that wait.
+"""An object of a user's class in the replicated state: opaque bytes, and the calls that wait.
 
-Methods run in the leader's host (`replicas/classes`), and an entry `Ran` says what came of them. It counts only if it
-goes on from the very state that is here, and if all whom it answers still wait. So each replica checks what a leader
-has guessed, and a wrong guess changes nothing.
+Methods run in the leader's host (`replicas/classes`), ahead of the log, and a `Ran` entry carries their results. It
+takes effect only if it starts from exactly the current state and all calls that it answers still wait. So every replica
+checks the leader's speculation, and a wrong one changes nothing.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -25,27 +25,27 @@ __all__ = ["Ran", "UserObject", "is_at_guard", "key_of", "outdated"]
 
 ROW_BYTES: Final = 64 * 1024
 ROW_ENTRIES: Final = 200
-"""What one row of a snapshot holds: so much can be written between two messages."""
+"""The size of one snapshot row, small enough to be written between two messages."""
 
 _UNKNOWN: Final = Refused("outcome_unknown", "the call may have happened, once: the group is being upgraded")
 
 
 class Ran(NamedTuple):
-    """A leader's host has run methods of an object. Nothing, unless the machine version is 3 or more."""
+    """The results of methods that a leader's host has run. Ignored below machine version 3."""
 
     object: int
     after: tuple[int, ...]
-    """The name of the state that it goes on from."""
+    """The id of the state that it starts from."""
     name: tuple[int, int, int]
-    """That of the state which it leaves. No two have the same."""
+    """The id of the resulting state. Ids are unique."""
     calls: tuple[bytes, ...]
-    """Frames of clients that are in the log by this alone. They are applied first, whether it counts or not."""
+    """Clients' frames that are logged only here. They are applied first, whether the rest takes effect or not."""
     steps: tuple[tuple[int, Key, Any], ...]
     change: bytes
     part: int
-    """A large change comes in several entries: so many have come before."""
+    """A large change is split over several entries; this is the index."""
     is_whole: bool
-    """With this one it is all there."""
+    """Whether this is the last part."""
     now_ms: int
     due_ms: Any
     listens: bool
@@ -53,7 +53,7 @@ class Ran(NamedTuple):
 
 
 class _Row(IntEnum):
-    """What a row of a snapshot is. Those of machine version 2 begin with a text."""
+    """The type of a snapshot row. Rows of machine version 2 begin with a string instead."""
 
     IMAGE = 0
     ENTRIES = 1
@@ -61,24 +61,25 @@ class _Row(IntEnum):
     EVENT = 3
 
 
-def outdated(name: str, version: int, known: int) -> Refused:
-    """What a program hears that knows an older version of the class than the group has."""
-    why = f"the group has version {version} of {name}, and this program version {known}: start it with the newer class"
+def outdated(name: str, version: int, older: int) -> Refused:
+    """The error for a program whose version of the class is older than the group's."""
+    why = f"the group has version {version} of {name}, and this program version {older}: start it with the newer class"
     return Refused("class_mismatch", why, True)
 
 
 def key_of(waiter: Waiter) -> Key:
-    """What its call is named by."""
     return waiter.session, waiter.call_slot, waiter.number
 
 
 def is_at_guard(waiter: Waiter) -> bool:
-    """Whether it waits at a guard, as (method, arguments). Until a host has seen it, it says whether it may, too."""
+    """Whether it waits at a guard, with the payload (method, arguments). Until a host has seen the call, the payload
+    has a third field: whether it may wait.
+    """
     return len(waiter.payload) == 2
 
 
 class UserObject(Replicated):
-    """See above. Its arguments are the name of the class, and what that was called with."""
+    """Its arguments are the name of the class and the encoded constructor arguments."""
 
     kind = "Object"
     parameters = (str, bytes)
@@ -91,7 +92,7 @@ class UserObject(Replicated):
         super().__init__(machine, *arguments[:2])
         self._wanted = arguments[2:]
         self.state: tuple[int, ...] = ()
-        """The name of the state."""
+        """The id of the current state."""
         self.image = b""
         """The instance, pickled. Empty: it is still to be made."""
         self.tables: dict[int, dict[int, bytes]] = {}
@@ -99,16 +100,16 @@ class UserObject(Replicated):
         self.written_by = (0, "")
         self.is_fresh = True
         self.callers: dict[int, None] = {}
-        """Sessions whose end the class wants to hear of."""
+        """The sessions whose end must be reported to the class's `@left` methods."""
         self.missed: list[int] = []
-        """Those that have ended, of which it has not heard yet."""
+        """Those that have ended and are not reported yet."""
         self.due_ms: int | None = None
         self.trouble = ""
         self.waiting = WaitQueue(self)
         self.rows: list[tuple[Any, ...]] = []
         """The instance, as machine version 2 has stored it."""
         self.journal: list[tuple[Any, ...]] = []
-        """What has happened to it since, in entries of that version. The first host does it once more."""
+        """The calls and events since then, in entries of that version. The first host replays them."""
         self._journal_program = b""
         self._parts: list[bytes] = []
         self._pieces: list[bytes] = []
@@ -120,7 +121,7 @@ class UserObject(Replicated):
             self._check_class(*arguments[2:])
         return arguments[:2] == self.arguments
 
-    def named(self) -> None:
+    def created(self) -> None:
         if self._wanted:
             self._check_class(*self._wanted)
 
@@ -131,44 +132,44 @@ class UserObject(Replicated):
 
     @property
     def definition(self) -> Definition:
-        """Its class. Raises Refused where the group has none of that name."""
-        found = self.machine.classes.find(*self.class_key, ready=not self._is_former)
+        """Its class. Raises Refused if the group has none of that name."""
+        found = self.machine.classes.find(*self.class_key, ready=not self._is_legacy)
         if found is None:
             raise Refused("class_mismatch", f"the group does not know the class {self.arguments[0]}")
         return found
 
     def _check_class(self, version: int, digest: str) -> None:
-        """A client and the group have to mean the same."""
+        """Raises Refused unless the client has the same version and code as the group."""
         name, definition = self.arguments[0], self.definition
         if definition.version > version:
             raise outdated(name, definition.version, version)
         if definition.version < version:
-            known = definition.version
-            raise Refused("class_mismatch", f"the group has version {known} of {name}, and this program {version}")
+            older = definition.version
+            raise Refused("class_mismatch", f"the group has version {older} of {name}, and this program {version}")
         if definition.digest not in {digest, ""}:
             raise Refused(
                 "class_mismatch",
                 f"the group has another text of version {version} of {name}, so give this one a higher version",
             )
 
-    # --- what callers do
+    # --- operations
 
     @operation(takes=True)
     def call(self, call: Caller, method: str, arguments: bytes, waits: bool = True) -> Any:
-        """Answers the bytes of what the method returns; True for the object itself; (class, details, module, line) of
-        what it raises; False where it would have to wait and may not.
+        """Answers the method's encoded result; True if that is the object itself; (class, details, module, line) if it
+        raised; False if it would have to wait and may not.
         """
-        self.definition  # noqa: B018 - refuses it
-        if self._is_former:
-            self._note(Tag.TIME, self.machine.now_ms)
-            self._note(Tag.CALL, (call.session, call.call_slot, call.number), method, arguments, waits, False)
+        self.definition  # noqa: B018 - raises if the class is unknown
+        if self._is_legacy:
+            self._add_to_journal(Tag.TIME, self.machine.now_ms)
+            self._add_to_journal(Tag.CALL, (call.session, call.call_slot, call.number), method, arguments, waits, False)
             self._listen_to(call.session)
         return self._park(call, (method, arguments, waits))
 
     @operation(reads=True)
     def look(self, call: Caller, method: str, arguments: bytes) -> Any:
-        """The same for a method that is marked to change nothing. A leader's own clients need no entry for it."""
-        self.definition  # noqa: B018 - refuses it
+        """The same for a method marked `@reads`. The leader's own clients need no log entry for it."""
+        self.definition  # noqa: B018 - raises if the class is unknown
         return self._park(call, (method, arguments, True))
 
     def _park(self, call: Caller, payload: tuple[Any, ...]) -> Any:
@@ -178,23 +179,23 @@ class UserObject(Replicated):
 
     @operation(reads=True)
     def is_made(self, call: Caller) -> bool:
-        """Whether anybody has called it."""
+        """Whether it has ever been called."""
         return bool(self.image or self.rows or self.journal)
 
     @operation
     def reset(self, call: Caller) -> None:
-        """Starts anew, as it was made. Those who wait go on waiting."""
-        self.definition  # noqa: B018 - refuses it
-        if self._is_former or self.journal:
-            self._note(Tag.RESET)
+        """Returns it to its initial state. Waiters keep waiting."""
+        self.definition  # noqa: B018 - raises if the class is unknown
+        if self._is_legacy or self.journal:
+            self._add_to_journal(Tag.RESET)
         else:
             self.image, self.tables, self.rows, self.is_fresh = b"", {}, [], True
             self.due_ms, self.trouble = None, ""
         self.superseded()
 
     def superseded(self) -> None:
-        """What a host has of it is out of date: it was reset or dropped, or its class is another one."""
-        if not self._is_former:
+        """Invalidates the host's copy: the object was reset or dropped, or its class has changed."""
+        if not self._is_legacy:
             self.state = (self.machine.applied,)
         self.machine.notify_host(self, Tag.DROP, None)
 
@@ -202,13 +203,13 @@ class UserObject(Replicated):
 
     def for_host(self) -> Stored:
         """All that a host needs."""
-        known, waiting = self.definition, [(key_of(waiter), waiter.payload) for waiter in self.waiting]
+        definition, waiting = self.definition, [(key_of(waiter), waiter.payload) for waiter in self.waiting]
         tables = {number: {**entries} for number, entries in self.tables.items()}
         state = self.written_by, self.image, tables, self.rows, [*self.journal], waiting
-        return Stored(self.name, known.data, known.version, self.arguments[1], *state)
+        return Stored(self.name, definition.data, definition.version, self.arguments[1], *state)
 
     def fits(self, ran: Ran) -> bool:
-        """Whether that entry counts."""
+        """Whether that entry takes effect."""
         if ran.after != self.state:
             return False
         for step, key, _ in ran.steps:
@@ -220,7 +221,7 @@ class UserObject(Replicated):
         return True
 
     def ran(self, ran: Ran) -> None:
-        """An entry that fits."""
+        """Applies an entry that `fits`."""
         self.state = ran.name
         self._parts[ran.part :] = [ran.change]
         if not ran.is_whole:
@@ -261,7 +262,7 @@ class UserObject(Replicated):
 
     def _step(self, waiter: Waiter, step: int, value: Any) -> None:
         if step in {Step.WAITS, Step.SENT_ON}:
-            if not is_at_guard(waiter):  # the line is in the order in which a host has seen them
+            if not is_at_guard(waiter):  # waiters at guards queue in the order in which the host saw them
                 waiter.leave()
                 self.waiting.park(waiter)
                 self.machine.tell_parked(waiter)
@@ -281,24 +282,24 @@ class UserObject(Replicated):
     # --- entries of machine version 2, whose replicas ran each method themselves
 
     @property
-    def _is_former(self) -> bool:
+    def _is_legacy(self) -> bool:
         return self.machine.limits.machine_version < HOSTS_SINCE
 
-    def _note(self, *event: Any) -> None:
+    def _add_to_journal(self, *event: Any) -> None:
         if not self.journal:
             self.is_fresh = False
             self.journal += [(Tag.WAITING, key_of(one), *one.payload) for one in self.waiting if is_at_guard(one)]
-        known = self.machine.classes.find(*self.class_key)
-        if known is not None and known.data != self._journal_program:
-            self._journal_program = known.data
-            self.journal.append((Tag.CLASS, known.version, known.data))
-            if known.has_timers:
+        definition = self.machine.classes.find(*self.class_key)
+        if definition is not None and definition.data != self._journal_program:
+            self._journal_program = definition.data
+            self.journal.append((Tag.CLASS, definition.version, definition.data))
+            if definition.has_timers:
                 self.machine.timed[self.number] = self
         self.journal.append(event)
 
     def told_time(self) -> None:
-        """The log has told the time, and something may have been due."""
-        self._note(Tag.TIME, self.machine.now_ms)
+        """A `Tick` was applied, so an `@at` method may be due."""
+        self._add_to_journal(Tag.TIME, self.machine.now_ms)
 
     # --- other hooks of `Replicated`
 
@@ -311,8 +312,8 @@ class UserObject(Replicated):
             waiter.answer(False)
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
-        if self._is_former:
-            self._note(Tag.GONE, key_of(waiter))
+        if self._is_legacy:
+            self._add_to_journal(Tag.GONE, key_of(waiter))
         elif self.journal:
             self.journal.append((Tag.GONE, key_of(waiter)))
             self.superseded()
@@ -320,8 +321,8 @@ class UserObject(Replicated):
 
     def session_ended(self, session: int) -> None:
         del self.callers[session]
-        if self._is_former:
-            self._note(Tag.LEFT, session)
+        if self._is_legacy:
+            self._add_to_journal(Tag.LEFT, session)
         else:
             self.missed.append(session)
             self.machine.notify_host(self, Tag.LEFT, session)
@@ -377,15 +378,20 @@ class UserObject(Replicated):
 
     def restored(self) -> None:
         self.image, self._pieces = b"".join(self._pieces), []
-        known = self.machine.classes.find(*self.class_key)
-        if self._is_former and known is not None and known.has_timers and (self.journal or self.due_ms is not None):
+        definition = self.machine.classes.find(*self.class_key)
+        if (
+            self._is_legacy
+            and definition is not None
+            and definition.has_timers
+            and (self.journal or self.due_ms is not None)
+        ):
             self.machine.timed[self.number] = self
 
 
 def _rows(
-    former: list[Any], image: bytes, tables: dict[int, dict[int, bytes]], parts: list[bytes], journal: list[Any]
+    legacy: list[Any], image: bytes, tables: dict[int, dict[int, bytes]], parts: list[bytes], journal: list[Any]
 ) -> Iterator[tuple[Any, ...]]:
-    yield from former
+    yield from legacy
     for start in range(0, len(image), ROW_BYTES):
         yield _Row.IMAGE, image[start : start + ROW_BYTES]
     for number, entries in tables.items():

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one fair wait queue, and who stands in it. Every primitive that makes a caller wait uses it, and nothing else.
+"""The FIFO wait queue that every kind of object uses, and its waiters.
 
-A wait queue is an OrderedDict, because all three moves must cost the same however many wait: to the end, off the front,
-out of the middle. (A plain dict is not enough: `next(iter(d))` walks over every entry deleted before it.)
+It is an OrderedDict, because appending, popping the first and removing from the middle must all be O(1). (A plain dict
+is not enough: `next(iter(d))` walks over every entry deleted before it.)
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["WaitQueue", "Waiter"]
 
 
 class Waiter:
-    """One parked call. (session, call slot, number) names it; it stands in exactly one queue until it is answered."""
+    """One parked call, identified by (session, call slot, number). It is in exactly one queue until it is answered."""
 
     __slots__ = ("call_slot", "number", "operation", "owner", "payload", "queue", "session", "since", "thread")
 
@@ -33,7 +33,7 @@ class Waiter:
         payload: Any,
     ) -> None:
         self.owner = owner
-        """The object whose operation parked; a Condition's waiter stands in its lock's queue for a while."""
+        """The object that was called. A Condition's waiter is in its lock's queue for a while."""
         self.operation = operation
         self.session = session
         self.call_slot = call_slot
@@ -43,7 +43,7 @@ class Waiter:
         """What the owner must remember of the call: plain values, changed by `amend` only."""
         self.queue: WaitQueue | None = None
         self.since = 0
-        """The slot in which it parked; 0: before this replica's snapshot. For people alone, and in no snapshot."""
+        """The slot in which it parked; 0 if it was loaded from a snapshot, which omits this. For display only."""
 
     def answer(self, value: Any) -> None:
         """The call returns `value`. The waiter must have left its queue."""
@@ -54,12 +54,12 @@ class Waiter:
         self.owner.machine.refuse(self, refusal)
 
     def amend(self, payload: Any) -> None:
-        """Replaces the payload. It is its session's, so the host hears of it first."""
+        """Replaces the payload. Snapshots store it with the session, so that is touched first."""
         self.owner.machine.touch_session(self.session)
         self.payload = payload
 
     def leave(self) -> None:
-        """Out of whatever queue it stands in."""
+        """Removes it from its queue."""
         assert self.queue is not None
         self.queue.remove(self)
 
@@ -68,66 +68,65 @@ class WaitQueue:
     """First come, first served; O(1) whatever its length.
 
     Args:
-        owner: the object it belongs to, which lists its queues by the order they were made in.
+        owner: its object, whose `queues` lists them in the order of creation.
 
     """
 
-    __slots__ = ("_line", "owner")
+    __slots__ = ("_waiters", "owner")
 
     def __init__(self, owner: Replicated) -> None:
         self.owner = owner
         # None until somebody waits: most objects are never waited for, and an empty OrderedDict weighs half a KB.
         # Invariant: every waiter in it has this queue as its `queue`.
-        self._line: OrderedDict[tuple[int, int], Waiter] | None = None
+        self._waiters: OrderedDict[tuple[int, int], Waiter] | None = None
         owner.queues += (self,)
 
     def __len__(self) -> int:
-        return len(self._line) if self._line is not None else 0
+        return len(self._waiters) if self._waiters is not None else 0
 
     def __bool__(self) -> bool:
-        return bool(self._line)
+        return bool(self._waiters)
 
     def __iter__(self) -> Iterator[Waiter]:
-        return iter(self._line.values() if self._line is not None else ())
+        return iter(self._waiters.values() if self._waiters is not None else ())
 
     def __reversed__(self) -> Iterator[Waiter]:
-        return reversed(self._line.values() if self._line is not None else ())
+        return reversed(self._waiters.values() if self._waiters is not None else ())
 
     def find(self, session: int, call_slot: int, number: int) -> Waiter | None:
-        """That call, if it stands here."""
-        waiter = self._line.get((session, call_slot)) if self._line else None
+        """That call, if it is in this queue."""
+        waiter = self._waiters.get((session, call_slot)) if self._waiters else None
         return waiter if waiter is not None and waiter.number == number else None
 
     def park(self, waiter: Waiter) -> None:
-        """To the end of the line."""
+        """Appends the waiter."""
         assert waiter.queue is None, "a waiter stands in one queue"
-        if self._line is None:
-            self._line = OrderedDict()
+        if self._waiters is None:
+            self._waiters = OrderedDict()
         key = (waiter.session, waiter.call_slot)
-        assert key not in self._line, "a call slot waits once"
-        self._line[key] = waiter
+        assert key not in self._waiters, "a call slot waits once"
+        self._waiters[key] = waiter
         waiter.queue = self
         self.owner.usage.waiters += 1
 
     def unpark(self) -> Waiter | None:
-        """The first in line, out of it; None when nobody waits."""
-        if not self._line:
+        """Removes and returns the first waiter; None if there is none."""
+        if not self._waiters:
             return None
-        _, waiter = self._line.popitem(last=False)
+        _, waiter = self._waiters.popitem(last=False)
         waiter.queue = None
         self.owner.usage.waiters -= 1
         return waiter
 
     def remove(self, waiter: Waiter) -> None:
-        """Out of the line, wherever in it."""
         assert waiter.queue is self
-        assert self._line is not None
-        del self._line[waiter.session, waiter.call_slot]
+        assert self._waiters is not None
+        del self._waiters[waiter.session, waiter.call_slot]
         waiter.queue = None
         self.owner.usage.waiters -= 1
 
     def unpark_all(self) -> Iterator[Waiter]:
-        """Everybody who waits now, in order, each out of the line before it is handed out."""
+        """Yields all current waiters in order, removing each one first."""
         for _ in range(len(self)):
             waiter = self.unpark()
             assert waiter is not None

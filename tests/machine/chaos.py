@@ -209,7 +209,7 @@ def _size(queue: SimpleQueue) -> int:
     items = [(row[0] if len(row) == 2 else row)[2] for row in rows]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for _, _, item, _ in queue.deliveries.kept()]
-    items += [part for parcel in queue.parcels.values() for part in parcel.parts]
+    items += [part for large in queue.large_items.values() for part in large.parts]
     return sum(map(len, items))
 
 
@@ -280,8 +280,8 @@ def _check_object(known: object) -> None:
                 assert known.available <= known.arguments[0]
         case Barrier():
             assert (known.runner is not None) == (known.phase == ACTING)
-            assert known.phase == ACTING or not known.gatekeeper
-            assert known.phase == ACTING or not known.doomed
+            assert known.phase == ACTING or not known.entrance
+            assert known.phase == ACTING or not known.must_break
             assert known.phase != BROKEN or not known.arrived
             assert len(known.arrived) < known.parties
         case SimpleQueue():

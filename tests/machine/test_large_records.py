@@ -53,10 +53,10 @@ def test_notifies_that_many_have_not_heard_of_are_restored(
     condition.notify(lock.number, 1, -1, None, call_slot=size)
     for _ in range(size + 1):
         lock.release(None, call_slot=size)
-    unheard = bench.object("c").unheard
-    assert [len(call_slots) for call_slots in unheard.values()] == [size]
+    unacknowledged = bench.object("c").unacknowledged
+    assert [len(call_slots) for call_slots in unacknowledged.values()] == [size]
     restored = Machine.restore([bench.machine.dump()])
-    assert restored.registry.objects["n", "c"].unheard == unheard  # type: ignore[attr-defined]
+    assert restored.registry.objects["n", "c"].unacknowledged == unacknowledged  # type: ignore[attr-defined]
     assert restored.dump() == bench.machine.dump()
 
 
@@ -74,10 +74,10 @@ def test_notifies_that_many_sessions_have_not_heard_of_are_restored(
     conditions[0].notify(locks[0].number, 1, -1, None, call_slot=2)
     for _ in clients:
         locks[0].release(None, call_slot=2)
-    unheard = bench.object("c").unheard
-    assert len(unheard) == len(clients)
+    unacknowledged = bench.object("c").unacknowledged
+    assert len(unacknowledged) == len(clients)
     restored = Machine.restore([bench.machine.dump()])
-    assert list(restored.registry.objects["n", "c"].unheard) == list(unheard)  # type: ignore[attr-defined]
+    assert list(restored.registry.objects["n", "c"].unacknowledged) == list(unacknowledged)  # type: ignore[attr-defined]
     assert restored.dump() == bench.machine.dump()
 
 
@@ -85,6 +85,6 @@ def test_notifies_of_a_former_snapshot_are_all_read() -> None:
     """They all stood in one record."""
     condition = Condition(Machine(), "n", "l", "Lock")
     condition.load(((7, 1, 2), (8, 3)))
-    assert condition.unheard == {7: {1: None, 2: None}, 8: {3: None}}
+    assert condition.unacknowledged == {7: {1: None, 2: None}, 8: {3: None}}
     assert condition.dump() == ((7, 1, 2), (8, 3))
     assert list(condition.dump_rows()) == []

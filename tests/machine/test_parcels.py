@@ -136,5 +136,7 @@ def test_at_random(seed: int) -> None:
         with suppress(ValueError):
             last.task_done()
     left = bench.object("q")
-    assert set(left.parcels) == {item for _, _, item, _ in left.deliveries.kept()}, "those whose tasks count as done"
-    assert left.parcels or left.usage.bytes == 0
+    assert set(left.large_items) == {item for _, _, item, _ in left.deliveries.kept()}, (
+        "those whose tasks count as done"
+    )
+    assert left.large_items or left.usage.bytes == 0

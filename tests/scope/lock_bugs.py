@@ -52,7 +52,7 @@ BUGS: Final = (
     Bug(
         "the waits of a session that ends stay in the line",
         "replicas/machine Machine.end",
-        {"replaces": "stood values: stood = []"},
+        {"replaces": "queued values: queued = []"},
         LockScope(acquires=2, lapses=1),
     ),
     Bug(

@@ -47,9 +47,9 @@ def operation(cls: type[Replicated], name: str, function: Callable[..., Any]) ->
 
 def unpark_last(self: WaitQueue) -> Any:
     """The last in line, as if it were a stack."""
-    if not self._line:
+    if not self._waiters:
         return None
-    _, waiter = self._line.popitem()
+    _, waiter = self._waiters.popitem()
     waiter.queue = None
     return waiter
 
@@ -99,7 +99,7 @@ honest_wait = dthreading.Condition.wait
 
 def reset_quietly(self: Barrier, call: Any) -> Any:
     if self.phase == 1:
-        return call.park(self.gatekeeper, (3, False))
+        return call.park(self.entrance, (3, False))
     self.phase = 0
     return None
 
@@ -156,7 +156,7 @@ def keep_what_was_granted(self: Replicated, *_: Any) -> None:
 def lose_item(self: SimpleQueue, operation: str, session: int, call_slot: int, answer: Any) -> None:
     """Nobody has it."""
     self.deliveries.taken_back(session, call_slot)
-    self._unstake_if_done(session)
+    self._remove_if_done(session)
 
 
 def leave_quietly(self: Barrier, waiter: Any, line: Any) -> None:
@@ -203,10 +203,10 @@ FAULTS: tuple[tuple[str, Spec, Plant], ...] = (
     ("reset leaves those who wait", barrier(2, action=False), operation(Barrier, "reset", reset_quietly)),
     ("who came during the action is forgotten", barrier(2, action=True), method(Barrier, "_let_in", forget_entrance)),
     ("shutdown leaves the putters", queue("Queue", 1), operation(Queue, "shutdown", shutdown_getters_only)),
-    ("the last task_done wakes no joiner", queue("Queue", 0), method(Queue, "_lessen", lessen_quietly)),
-    ("a get lets no putter in", queue("Queue", 1), method(Queue, "_let_in", let_in_nobody)),
+    ("the last task_done wakes no joiner", queue("Queue", 0), method(Queue, "_finish_tasks", lessen_quietly)),
+    ("a get lets no putter in", queue("Queue", 1), method(Queue, "_admit_putters", let_in_nobody)),
     ("the largest comes first", queue("PriorityQueue", 0), method(Sorted, "pop", pop_largest)),
-    ("a put wakes no getter", SIMPLE_QUEUE, method(SimpleQueue, "_enter", enter_quietly)),
+    ("a put wakes no getter", SIMPLE_QUEUE, method(SimpleQueue, "_enqueue", enter_quietly)),
     ("there is room for one more", queue("LifoQueue", 2), method(LifoQueue, "_is_full", one_more)),
     ("who was interrupted keeps the lock", LOCK, method(Lock, "undo", keep_what_was_granted)),
     ("who was interrupted keeps the RLock", RLOCK, method(RLock, "undo", keep_what_was_granted)),

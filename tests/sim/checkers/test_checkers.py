@@ -87,9 +87,9 @@ def test_a_log_that_is_right_passes() -> None:
 
 
 def _last_first(self: WaitQueue) -> Any:
-    if not self._line:
+    if not self._waiters:
         return None
-    _, waiter = self._line.popitem(last=True)
+    _, waiter = self._waiters.popitem(last=True)
     waiter.queue = None
     return waiter
 
