@@ -94,7 +94,7 @@ def text_of(thing: Any) -> tuple[Definition, str]:
     shape = _shape if _is_compiled_by_python(thing) else _outline
     if not found or any(code.co_filename == file and shape(code) not in known for code in codes):
         raise Refusal(f"{file} has changed since {name} was made: start the program again")
-    return _alone(lines, found[-1]), file
+    return found[-1], file
 
 
 def binding_of(name: str, file: str) -> ast.stmt | None:
@@ -157,18 +157,6 @@ def _at_the_top(body: list[ast.stmt]) -> Iterator[ast.stmt]:
         yield statement
         if isinstance(statement, ast.If | ast.Try | ast.With):
             yield from _at_the_top([*getattr(statement, "orelse", ()), *statement.body])
-
-
-def _alone(lines: tuple[str, ...], known: Any) -> Any:
-    """A fresh copy of the statement, parsed from its own lines."""
-    first = min([known.lineno, *[decorator.lineno for decorator in getattr(known, "decorator_list", ())]])
-    block = ast.parse(
-        "if 1:\n" + "".join(lines[first - 1 : known.end_lineno])
-        if known.col_offset
-        else "".join(lines[first - 1 : known.end_lineno])
-    )
-    statement: Any = block.body[0].body[0] if known.col_offset else block.body[0]  # type: ignore[attr-defined]
-    return ast.increment_lineno(statement, first - (2 if known.col_offset else 1))
 
 
 def _is(node: Any, thing: Any, line: int) -> bool:

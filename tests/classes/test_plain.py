@@ -255,3 +255,9 @@ def test_ready_made_classes_are_there_though_nobody_has_brought_them() -> None:
     with local.group() as group:
         assert named("counter", Counter).add() == 1
         assert not group.machine.classes.definitions
+
+
+@pytest.mark.parametrize("line", ["limit = 3; double = lambda n: 2 * n", "if True: double = lambda n: 2 * n"])
+def test_a_function_that_shares_its_line_is_bundled_alone(line: str, tmp_path: Path) -> None:
+    module = module_of(f"{line}\nclass Own:\n    def of(self, n): return double(n)\n", tmp_path)
+    assert Replica(module.Own).call("of", 4) == 8
