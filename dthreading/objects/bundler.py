@@ -26,16 +26,18 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneT
 from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, get_origin, is_typeddict
 
 from dthreading.objects.source import (
+    assigned_attributes,
+    assigned_names,
     binding_of,
     closed_over,
+    definition_of,
     functions_of,
     is_changed,
     rebound_in,
     registered_with,
     set_up_of,
-    text_of,
 )
-from dthreading.objects.stripped_source import SHARED, annotated, bare, is_own
+from dthreading.objects.stripped_source import SHARED, annotated, is_everywhere, is_own, strip
 from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
 from dthreading.primitives.proxy import Proxy
 from dthreading.wire.classes import marks
@@ -49,11 +51,11 @@ __all__ = ["NotYet", "Packed", "pack", "plain_class"]
 PLAIN: Final = "__plain__"
 """The attribute in which a replicated class keeps the undecorated class."""
 
-_LASTING: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
+_IMMUTABLE: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
 
 _OBJECTS: Final = "dthreading.objects"
 
-_FIRST: Final = (
+_PUBLIC_MODULES: Final = (
     "abc", "bisect", "collections", "collections.abc", "contextlib", "copy", "dataclasses", "datetime", "decimal",
     "enum", "fractions", "functools", "heapq", "itertools", "json", "math", "operator", "random", "string", "time",
     "typing",
@@ -88,9 +90,9 @@ def plain_class(cls: Any) -> Any:
 def pack(cls: type) -> Packed:
     """Raises Refusal for the first thing that the group could not keep."""
     check_methods(cls)
-    packer = _Packer()
-    program = Program(packer.take(cls), tuple(packer.parts))
-    return Packed(program, packer.classes, Origin(dict(packer.constants())), packer.needs_packages)
+    bundler = _Bundler()
+    program = Program(bundler.take(cls), tuple(bundler.parts))
+    return Packed(program, bundler.classes, Origin(dict(bundler.constants())), bundler.needs_packages)
 
 
 class _Use(NamedTuple):
@@ -100,7 +102,7 @@ class _Use(NamedTuple):
     line: int
 
 
-class _Packer:
+class _Bundler:
     def __init__(self) -> None:
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
@@ -111,6 +113,7 @@ class _Packer:
         self._closed: set[tuple[str, str]] = set()
         """The names that are closure variables."""
         self._kept: list[object] = []
+        """References that keep the ids in `_taken` from being reused."""
         self._computed: list[tuple[type, ast.ClassDef, str]] = []
         self._set_up: list[Part] = []
         self._places: list[tuple[str, int]] = []
@@ -123,7 +126,7 @@ class _Packer:
         if known is not None:
             return ".".join(known)
         written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have wrapped it
-        statement, file = text_of(written)
+        statement, file = definition_of(written)
         self._places.append((file, statement.lineno))
         sample = written if isinstance(written, FunctionType) else next(functions_of(thing), None)
         names = sample.__globals__ if sample is not None else vars(import_module(thing.__module__))
@@ -134,7 +137,7 @@ class _Packer:
         self._taken[id(thing)] = module, name
         self._bound[module, name] = thing
         where = _Where(module, {**names, **closed}, file, name, frozenset(closed))
-        with _placed(file):
+        with _in_file(file):
             self._take_statement(thing, statement, where)
             for registered in registered_with(name, file) if hasattr(thing, "registry") else ():
                 self._take_statement(None, registered, where)
@@ -151,7 +154,7 @@ class _Packer:
             self._note_classes(thing, where.module, thing.__name__)
         check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
         typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
-        stripped = bare(statement, where.names, typed=is_typed)
+        stripped = strip(statement, where.names, typed=is_typed)
         where = where._replace(attributes=_attributes(stripped))
         for use in (*_uses(stripped), *typed):
             if use.name != where.own:
@@ -170,9 +173,8 @@ class _Packer:
         """The class attributes that are computed, so that running the class body again might give other values."""
         data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
         for cls, statement, file in self._computed:
-            fixed = {one for inner in statement.body if not _calls(inner) for one in _made_by(inner)}
-            later = [node for one in set_up_of(cls.__name__, file) for node in ast.walk(one)]
-            fixed -= {one.attr for one in later if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)}
+            fixed = {node.id for inner in statement.body if not _has_call(inner) for node in assigned_names(inner)}
+            fixed -= assigned_attributes(*set_up_of(cls.__name__, file))
             for name, value in vars(cls).items() if type(cls) in {type, ABCMeta} else ():
                 if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
                     with contextlib.suppress(NotPlain):
@@ -189,18 +191,18 @@ class _Packer:
         for part in get_args(found):  # Thing = Order | Job
             self._take_data(part, where)
         found = plain_class(found)
-        if not isinstance(found, type) or _is_pythons(found) or id(found) in self._taken:
+        if not isinstance(found, type) or _is_stdlib(found) or id(found) in self._taken:
             return
         if found.__qualname__.rpartition(".")[0].rpartition(".")[2] not in {"", "<locals>"}:
             return  # it comes with the class around it
-        if is_own(sys.modules.get(found.__module__), where.names) or found.__module__ == where.names.get("__name__"):
-            with contextlib.suppress(*() if is_record(found) else (Refusal,)), self._whole():
+        if where.is_users(found.__module__):
+            with contextlib.suppress(*() if is_record(found) else (Refusal,)), self._transaction():
                 self.take(found)
         elif is_record(found):
             self._named(found, _Use("", 0), where)
 
     @contextlib.contextmanager
-    def _whole(self) -> Iterator[None]:
+    def _transaction(self) -> Iterator[None]:
         """Rolls the bundle back if the body raises Refusal."""
         before = [*self.parts], {**self.classes}, {**self._taken}, {**self._bound}, {*self._closed}, [*self._computed]
         try:
@@ -230,7 +232,7 @@ class _Packer:
             why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
             raise _NoValue(why, use.line)
         try:
-            with self._whole():
+            with self._transaction():
                 self._by_value(value, use, where)
         except _NoValue:
             if name in where.closed or not self._by_statement(value, use, where):
@@ -253,9 +255,9 @@ class _Packer:
             if is_record(value):
                 self.classes[f"{value.__module__}.{value.__qualname__}"] = value
             self._add(where, name, value, ast.ImportFrom(origin[0], [ast.alias(origin[1], name)], 0))
-        elif type(value) is object or _has_text(value):
+        elif type(value) is object or _has_source(value):
             if type(value) is object:
-                self._take_mark(value, use, where)
+                self._take_sentinel(value, use, where)
             elif "<locals>" in value.__qualname__ and _is_hidden(value, name, where):
                 raise _NoValue(f"{name}() is made by another function", use.line)
             else:
@@ -286,7 +288,7 @@ class _Packer:
         defined_in = module.__name__
         if is_own(module, where.names):
             defined_in = module_name(vars(module)) or defined_in
-            with _placed(module.__file__):
+            with _in_file(module.__file__):
                 self._need(_Use(original, 0), _Where(defined_in, {**vars(module)}, module.__file__, where.own))
         else:
             self._imports(defined_in)
@@ -299,25 +301,25 @@ class _Packer:
         """
         file, line = self._places[0]
         defined_in = type(value).__module__
-        is_users = defined_in == where.names.get("__name__") or is_own(sys.modules.get(defined_in), where.names)
         for statement in set_up_of(where.own, where.file) if defined_in != "logging" else ():
             if statement.lineno < made.lineno or (where.file == file and statement.lineno > line):
                 continue
-            if is_users or not isinstance(statement, ast.FunctionDef):  # a web application's routes stay here
+            # A web application's routes are not sent.
+            if where.is_users(defined_in) or not isinstance(statement, ast.FunctionDef):
                 self._take_statement(None, statement, where, sets_up=True)
 
-    def _take_mark(self, mark: object, use: _Use, where: _Where) -> None:
+    def _take_sentinel(self, sentinel: object, use: _Use, where: _Where) -> None:
         """Bundles a sentinel, `MISSING = object()`, as an enum with one member."""
-        if id(mark) in self._taken:
+        if id(sentinel) in self._taken:
             return
         name = use.name
         kind: Any = ast.parse(f"class {name}:\n {MARK_MEMBER} = 0").body[0]
         kind.bases = [self._named(Enum, use, where)]
-        self._add(where, name, mark, kind)
+        self._add(where, name, sentinel, kind)
         member = ast.Attribute(ast.Name(name, ast.Load()), MARK_MEMBER, ast.Load())
-        self._add(where, name, mark, ast.Assign([ast.Name(name, ast.Store())], member))
-        self._taken[id(mark)] = where.module, name
-        self.classes[f"{where.module}.{name}"] = mark  # type: ignore[assignment]
+        self._assign(where, name, sentinel, member)
+        self._taken[id(sentinel)] = where.module, name
+        self.classes[f"{where.module}.{name}"] = sentinel  # type: ignore[assignment]
 
     def _import_inner(self, module: ModuleType, use: _Use, where: _Where) -> None:
         """`xml.dom.Node` takes an import of `xml.dom`."""
@@ -327,12 +329,12 @@ class _Packer:
                 raise Refusal(
                     f"{where.own} uses {path}(), and a method cannot call other objects of the group", use.line
                 )
-            is_new = (where.module, f"${inner}") not in self._bound and inner not in {*_FIRST, _OBJECTS}
+            is_new = (where.module, f"${inner}") not in self._bound and inner not in {*_PUBLIC_MODULES, _OBJECTS}
             if is_new and inner in sys.modules and not is_own(module, where.names):
                 self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
 
     def _imports(self, module: str) -> None:
-        self.needs_packages |= module.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}
+        self.needs_packages |= not is_everywhere(module)
 
     def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
         self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], expression))
@@ -357,11 +359,11 @@ class _Packer:
             return ast.Tuple([self._constant(part, use, where) for part in value], ast.Load())
         if type(value) is frozenset:
             parts = [self._constant(part, use, where) for part in sorted(value, key=repr)]
-            return ast.Call(ast.Name("frozenset", ast.Load()), [ast.Tuple(parts, ast.Load())], [])
+            return _call("frozenset", ast.Tuple(parts, ast.Load()))
         if isinstance(value, tuple) and hasattr(value, "_fields"):
-            return ast.Call(
-                self._named(type(value), use, where), [self._constant(one, use, where) for one in value], []
-            )
+            cls = self._named(type(value), use, where)
+            parts = [self._constant(part, use, where) for part in value]
+            return ast.Call(cls, parts, [])
         if (how := getattr(value, "__dataclass_params__", None)) is not None and how.frozen:
             given = {field.name: getattr(value, field.name) for field in fields(value) if field.init}
             keywords = [ast.keyword(name, self._constant(one, use, where)) for name, one in given.items()]
@@ -376,15 +378,15 @@ class _Packer:
             raise Refusal(why, use.line)
         if type(value) in SHARED:
             return self._shared(value, use, where)
-        if type(value) in {float, *_LASTING}:
-            return ast.Call(ast.Name("$constant", ast.Load()), [ast.Constant(Data({}).dumps(value))], [])
+        if type(value) in {float, *_IMMUTABLE}:
+            return _call("$constant", ast.Constant(Data({}).dumps(value)))
         if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
             raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)
         raise _NoValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
 
     def _class(self, cls: Any, use: _Use, where: _Where) -> ast.expr:
         if cls is NoneType:
-            return ast.Call(ast.Name("type", ast.Load()), [ast.Constant(None)], [])
+            return _call("type", ast.Constant(None))
         return self._named(get_origin(cls) or cls, use, where)
 
     def _shared(self, value: Any, use: _Use, where: _Where) -> ast.expr:
@@ -403,11 +405,7 @@ class _Packer:
             return ast.Dict([part(key) for key in value], [part(one) for one in value.values()])
         if type(value) is list:
             return ast.List([part(one) for one in value], ast.Load())
-        return (
-            ast.Set([part(one) for one in sorted(value, key=repr)])
-            if value
-            else ast.Call(ast.Name("set", ast.Load()), [], [])
-        )
+        return ast.Set([part(one) for one in sorted(value, key=repr)]) if value else _call("set")
 
     def _named(self, thing: Any, use: _Use, where: _Where) -> ast.expr:
         """An expression for this class or function, under a name that nothing can shadow."""
@@ -432,9 +430,13 @@ class _Where(NamedTuple):
     attributes: dict[str, list[str]] = {}  # noqa: RUF012 - never changed
     """By name, the attribute paths that the definition reads from it: "dom" and "dom.Node"."""
 
+    def is_users(self, module: str) -> bool:
+        """Whether that module is this definition's, or another one of the user's."""
+        return module == self.names.get("__name__") or is_own(sys.modules.get(module), self.names)
+
 
 @contextlib.contextmanager
-def _placed(file: str) -> Iterator[None]:
+def _in_file(file: str) -> Iterator[None]:
     """Adds the file to a Refusal from the body, if that names a line but no file."""
     try:
         yield
@@ -442,6 +444,10 @@ def _placed(file: str) -> Iterator[None]:
         if refusal.file or not refusal.line:
             raise
         raise type(refusal)(refusal.why, refusal.line, file) from None
+
+
+def _call(function: str, *arguments: ast.expr) -> ast.expr:
+    return ast.Call(ast.Name(function, ast.Load()), [*arguments], [])
 
 
 def _attributes(statement: ast.stmt) -> dict[str, list[str]]:
@@ -458,12 +464,8 @@ def _in_annotations(statement: ast.stmt) -> list[str]:
     return re.findall(r"(?<![\w.])\w+", " ".join(annotations))
 
 
-def _calls(statement: ast.stmt) -> bool:
+def _has_call(statement: ast.stmt) -> bool:
     return not isinstance(statement, ast.FunctionDef) and any(isinstance(one, ast.Call) for one in ast.walk(statement))
-
-
-def _made_by(statement: ast.stmt) -> list[str]:
-    return [one.id for one in ast.walk(statement) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)]
 
 
 def _is_hidden(made: Any, name: str, where: _Where) -> bool:
@@ -475,7 +477,7 @@ def _is_hidden(made: Any, name: str, where: _Where) -> bool:
 def _is_typed(cls: type, names: dict[str, Any]) -> bool:
     """Whether a third-party package took part in making the class, and may have read its annotations."""
     modules = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
-    foreign = [one for one in modules if one.partition(".")[0] not in {*sys.stdlib_module_names, "dthreading"}]
+    foreign = [one for one in modules if not is_everywhere(one)]
     return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
 
 
@@ -487,33 +489,29 @@ def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
     defined_in = getattr(value, "__module__", None) or ""
     if defined_in == marks.__name__:
         return _OBJECTS, name
-    if (
-        defined_in == where.names.get("__name__")
-        or is_own(sys.modules.get(defined_in), where.names)
-        or defined_in == READY
-    ):
+    if where.is_users(defined_in) or defined_in == READY:
         return None
     if defined_in.partition(".")[0] == "dthreading" and not defined_in.endswith(".errors"):
         if not (isinstance(value, type) and issubclass(value, Proxy)):
             raise Refusal(f"{where.own} uses {name}(), and a method cannot call other objects of the group", use.line)
         return "queue" if name.endswith("Queue") else "threading", name  # nobody shares what is inside an object
     near = [defined_in, defined_in.lstrip("_"), defined_in.partition(".")[0]]
-    for module in (*[one for one in near if one in _FIRST], *_FIRST, *reversed(near)):
+    for module in (*[one for one in near if one in _PUBLIC_MODULES], *_PUBLIC_MODULES, *reversed(near)):
         if getattr(sys.modules.get(module), name, None) is value:
             return module, name
-    if _has_text(value) and defined_in in sys.modules:
+    if _has_source(value) and defined_in in sys.modules:
         raise _NoValue(f"{use.name}, which {where.own} uses, is nothing that {defined_in} has by name", use.line)
     return None
 
 
-def _has_text(value: Any) -> bool:
+def _has_source(value: Any) -> bool:
     """Whether it is a class or a Python function, decorated or not, other than a built-in one."""
     if isinstance(value, type):
         return value.__module__ != "builtins"
     return isinstance(getattr(value, "__wrapped__", value), FunctionType)
 
 
-def _is_pythons(thing: Any) -> bool:
+def _is_stdlib(thing: Any) -> bool:
     """Whether it is a function or class of the standard library, whose source differs between versions."""
     defined_in = getattr(thing, "__module__", None) or ""
     return isinstance(thing, type | FunctionType) and defined_in.partition(".")[0] in sys.stdlib_module_names

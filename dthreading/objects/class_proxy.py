@@ -32,10 +32,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Method", "Shared", "shared_class"]
 
-
 NO_CLASSES: Final = "'Object' is no kind of object"
 """The error of a group that does not support classes, such as one of version 0.1.0."""
-
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
 
@@ -48,10 +46,10 @@ class Method(NamedTuple):
     policy: CallPolicy
 
 
-_pointing: Final = _thread.RLock()
+_reattaching: Final = _thread.RLock()
 """Held briefly while a proxy re-attaches after its class was registered."""
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_pointing._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
+    os.register_at_fork(after_in_child=_reattaching._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
 
 
 class Shared(Proxy):
@@ -107,7 +105,7 @@ class Shared(Proxy):
     def _shared_arguments(self, method: Method, values: list[Any]) -> tuple[Any, ...]:
         """The arguments of the operation that calls `method`."""
         if method.name == "__exit__":
-            values = [_told(value) for value in values]
+            values = [_sendable(value) for value in values]
         return method.name, self._shared_known.data.dumps(values) if values else NO_ARGUMENTS
 
     def _shared_result(self, answer: Any) -> Any:
@@ -132,17 +130,17 @@ class Shared(Proxy):
                 registration.define(self._shared_known, former.namespace, mismatch)
             except ClassMismatch:
                 if not former.known:  # the attachment was refused; a later call may succeed with a new one
-                    self._shared_turn(former)
+                    self._shared_reattach(former)
                 raise
-        pin = self._shared_turn(former)
+        pin = self._shared_reattach(former)
         try:
             return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
         except ClassMismatch as mismatch:
             raise ClassMismatch(f"{mismatch}: another program has brought it since; start this one again") from None
 
-    def _shared_turn(self, former: Target) -> Pin:
+    def _shared_reattach(self, former: Target) -> Pin:
         """Attaches to the object anew, unless another thread has done so and may be using that attachment."""
-        with _pointing:
+        with _reattaching:
             if self._proxy_target is former:
                 self._proxy_point_to(
                     Target(former.namespace, former.name, former.kind, former.arguments, former.lifetime)
@@ -177,13 +175,13 @@ class Shared(Proxy):
         return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"
 
 
-def _told(of_error: Any) -> Any:
+def _sendable(value: Any) -> Any:
     """An argument of `__exit__` in a form that can be sent: the error's class name, its text, and no traceback."""
-    if isinstance(of_error, tuple):
-        return tuple([_told(one) for one in of_error])
-    if isinstance(of_error, type):
-        return of_error.__name__
-    return str(of_error) if isinstance(of_error, BaseException) else None
+    if isinstance(value, tuple):
+        return tuple([_sendable(one) for one in value])
+    if isinstance(value, type):
+        return value.__name__
+    return str(value) if isinstance(value, BaseException) else None
 
 
 _FROM_OBJECT: Final = frozenset(dir(object)) | {"__dict__", "__weakref__", "__slots__", "__module__", "__annotations__"}
@@ -192,8 +190,8 @@ _FROM_OBJECT: Final = frozenset(dir(object)) | {"__dict__", "__weakref__", "__sl
 def shared_class(cls: type, version: int) -> type:
     """The class that callers use in the place of `cls`: its name, its signature, and calls for methods."""
     known = ClassInfo(cls, version)
-    functions = [one for base in cls.__mro__ for one in vars(base).values() if isinstance(one, FunctionType)]
-    guarded = any("then" in inspect.unwrap(function).__code__.co_names for function in functions if _has_code(function))
+    functions = map(inspect.unwrap, _functions(cls))
+    guarded = any("then" in function.__code__.co_names for function in functions if hasattr(function, "__code__"))
     held: dict[str, Any] = {
         "__doc__": cls.__doc__,
         "__module__": cls.__module__,
@@ -212,7 +210,7 @@ def shared_class(cls: type, version: int) -> type:
         is_plain = isinstance(value, staticmethod | classmethod | type)
         if isinstance(value, property) or (not is_plain and isinstance(inspect.unwrap(value), FunctionType)):
             if is_public(name):
-                held[name] = _called(name, value, guarded=guarded)
+                held[name] = _stub_for(name, value, guarded=guarded)
         elif name not in _FROM_OBJECT and not name.startswith("_") and name not in own:
             held[name] = value
     if hasattr(cls, "__class_getitem__"):  # Cache[str, int]()
@@ -234,19 +232,19 @@ def shared_class(cls: type, version: int) -> type:
     return type(cls.__name__, (base,), held)
 
 
-def _has_code(function: FunctionType) -> bool:
-    return hasattr(inspect.unwrap(function), "__code__")
+def _functions(cls: type) -> list[FunctionType]:
+    return [value for base in cls.__mro__ for value in vars(base).values() if isinstance(value, FunctionType)]
 
 
 def _on_self(cls: type) -> set[str]:
     """The names of instance attributes. A class attribute of such a name is only a default."""
     found = set(getattr(cls, "__dataclass_fields__", ()))
-    for function in (value for base in cls.__mro__ for value in vars(base).values() if isinstance(value, FunctionType)):
+    for function in _functions(cls):
         found |= {one.argval for one in dis.get_instructions(function) if one.opname == "STORE_ATTR"}
     return found
 
 
-def _called(name: str, value: Any, *, guarded: bool) -> Any:
+def _stub_for(name: str, value: Any, *, guarded: bool) -> Any:
     function: Any = value.fget if isinstance(value, property) else value
     if isinstance(value, property) and not isinstance(function, FunctionType):
         function = lambda _: None  # noqa: E731 - all that matters here is that it takes nothing
@@ -255,8 +253,8 @@ def _called(name: str, value: Any, *, guarded: bool) -> Any:
         method = Method(name, "look", READ)
     else:
         method = Method(name, "call", CALL_GUARDED if "when" in marks or guarded else CALL)
-    made = stub(function, "_shared_call", method)
+    made = stub(function, method)
     if not isinstance(value, property):
         return made
-    setter = value.fset and stub(value.fset, "_shared_call", Method(f"{name}=", "call", CALL))
+    setter = value.fset and stub(value.fset, Method(f"{name}=", "call", CALL))
     return property(made, setter, doc=value.__doc__)

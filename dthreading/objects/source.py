@@ -17,29 +17,31 @@ from itertools import chain
 from types import CodeType, FunctionType
 from typing import Any, Final, TypeAlias
 
-from dthreading.wire.classes.syntax_trees import Refusal
+from dthreading.wire.classes.syntax_trees import Refusal, inner_codes
 
 __all__ = [
+    "assigned_attributes",
+    "assigned_names",
     "binding_of",
     "closed_over",
+    "definition_of",
     "functions_of",
     "is_changed",
     "rebound_in",
     "registered_with",
     "set_up_of",
-    "text_of",
 ]
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
-_CHANGING: Final = frozenset({
+_MUTATORS: Final = frozenset({
     "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
     "intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault",
     "sort", "subtract", "symmetric_difference_update", "update",
 })  # fmt: skip
 """Methods of Python's own containers that change them."""
 
-_WRITTEN: Final = ("<string", "<attrs")
+_GENERATED: Final = ("<string", "<attrs")
 """Prefixes of the made-up file names of methods that `dataclass` and the like generate."""
 
 
@@ -49,7 +51,7 @@ def functions_of(cls: type) -> Iterator[FunctionType]:
         inner = getattr(value, "__func__", getattr(value, "fget", getattr(value, "func", value)))
         while hasattr(inner, "__wrapped__"):
             inner = inner.__wrapped__
-        if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_WRITTEN):
+        if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_GENERATED):
             continue
         if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
             continue
@@ -70,7 +72,7 @@ def closed_over(thing: Any) -> dict[str, Any]:
     return found
 
 
-def text_of(thing: Any) -> tuple[Definition, str]:
+def definition_of(thing: Any) -> tuple[Definition, str]:
     """The statement that defines a class or function, and its file. The caller may modify the tree.
 
     Raises:
@@ -87,9 +89,9 @@ def text_of(thing: Any) -> tuple[Definition, str]:
     if thing.__name__ == "<lambda>":
         wanted = ast.Assign
     nodes = list(ast.walk(ast.parse("".join(lines))))
-    found = [node for node in nodes if isinstance(node, wanted) and _is(node, thing, line)]
+    found = [node for node in nodes if isinstance(node, wanted) and _defines(node, thing, line)]
     if not found and wanted is ast.ClassDef:
-        found = [node for node in nodes if isinstance(node, ast.Assign) and _calls_for(node, thing.__name__)]
+        found = [node for node in nodes if isinstance(node, ast.Assign) and _makes_class(node, thing.__name__)]
     known = _codes_in(file, lines)
     shape = _shape if _is_compiled_by_python(thing) else _outline
     if not found or any(code.co_filename == file and shape(code) not in known for code in codes):
@@ -100,12 +102,12 @@ def text_of(thing: Any) -> tuple[Definition, str]:
 def binding_of(name: str, file: str) -> ast.stmt | None:
     """The last top-level statement of that file that binds the name. The caller may modify the tree."""
     found: ast.stmt | None = None
-    for statement in _at_the_top(ast.parse("".join(_lines(file))).body):
+    for statement in _top_level(_parse(file).body):
         match statement:
             case ast.FunctionDef(name=made) if made == name:
                 found = statement
-            case ast.Assign(targets=targets) if name in [one.id for one in _stored(targets)]:
-                for other in _stored(targets):  # which may mean something else by now
+            case ast.Assign(targets=targets) if name in [one.id for one in assigned_names(*targets)]:
+                for other in assigned_names(*targets):  # which may mean something else by now
                     other.id = name if other.id == name else "$"
                 found = statement
             case ast.AnnAssign(target=ast.Name(id=made), value=ast.expr() as value) if made == name:
@@ -116,16 +118,23 @@ def binding_of(name: str, file: str) -> ast.stmt | None:
     return found
 
 
-def _stored(targets: list[ast.expr]) -> list[ast.Name]:
-    nodes = [node for target in targets for node in ast.walk(target)]
+def assigned_names(*trees: ast.AST) -> list[ast.Name]:
+    """The names that these trees assign to."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
     return [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
 
 
+def assigned_attributes(*trees: ast.AST) -> set[str]:
+    """The attributes that these trees assign to, of whatever object."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
+    return {node.attr for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)}
+
+
 def registered_with(name: str, file: str) -> list[ast.stmt]:
-    """The functions at the top of that file that stand under `@name.register`."""
+    """The functions at the top of that file that are decorated with `@name.register`."""
     return [
         statement
-        for statement in _at_the_top(ast.parse("".join(_lines(file))).body)
+        for statement in _top_level(_parse(file).body)
         if any(ast.unparse(one).startswith(f"{name}.register") for one in getattr(statement, "decorator_list", ()))
     ]
 
@@ -134,8 +143,7 @@ def set_up_of(name: str, file: str) -> list[ast.stmt]:
     """The top-level statements of that file that modify what has this name: `name.add(1)`, `name.tax = 7`, and
     functions under `@name.route`. The caller may modify the trees.
     """
-    body = ast.parse("".join(_lines(file))).body
-    return [statement for statement in body if _sets_up(statement, name)]
+    return [statement for statement in _parse(file).body if _sets_up(statement, name)]
 
 
 def _sets_up(statement: ast.stmt, name: str) -> bool:
@@ -152,20 +160,21 @@ def _sets_up(statement: ast.stmt, name: str) -> bool:
     return False
 
 
-def _at_the_top(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
     for statement in body:
         yield statement
         if isinstance(statement, ast.If | ast.Try | ast.With):
-            yield from _at_the_top([*getattr(statement, "orelse", ()), *statement.body])
+            yield from _top_level([*getattr(statement, "orelse", ()), *statement.body])
 
 
-def _is(node: Any, thing: Any, line: int) -> bool:
+def _defines(node: Any, thing: Any, line: int) -> bool:
     if isinstance(node, ast.Assign):
         return isinstance(node.value, ast.Lambda) and node.lineno == line
-    return node.name == thing.__name__ and _spans(node, line)
+    first = min([node.lineno, *[decorator.lineno for decorator in node.decorator_list]])
+    return node.name == thing.__name__ and (not line or first <= line <= node.end_lineno)
 
 
-def _calls_for(node: ast.Assign, name: str) -> bool:
+def _makes_class(node: ast.Assign, name: str) -> bool:
     """`Point = namedtuple("Point", "x y")`."""
     return isinstance(node.value, ast.Call) and any(
         isinstance(target, ast.Name) and target.id == name for target in node.targets
@@ -205,7 +214,7 @@ def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
                 | ast.Call(func=ast.Attribute(value=owner, attr=("__setitem__" | "__delitem__")))
             ):
                 found.add(_last_name(owner))
-            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in _CHANGING:
+            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in _MUTATORS:
                 found.add(_last_name(owner))
     return frozenset(found)
 
@@ -216,14 +225,13 @@ def _last_name(node: ast.expr) -> str:
     return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""
 
 
+def _parse(file: str) -> ast.Module:
+    return ast.parse("".join(_lines(file)))
+
+
 def _lines(file: str) -> tuple[str, ...]:
     linecache.checkcache(file)
     return tuple(linecache.getlines(file))
-
-
-def _spans(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, line: int) -> bool:
-    first = min([node.lineno, *[decorator.lineno for decorator in node.decorator_list]])
-    return not line or first <= line <= (node.end_lineno or first)
 
 
 def _place_of(cls: type) -> tuple[str, int]:
@@ -233,15 +241,8 @@ def _place_of(cls: type) -> tuple[str, int]:
 
 @lru_cache(8)
 def _codes_in(file: str, lines: tuple[str, ...]) -> frozenset[Any]:
-    codes = list(_codes(compile("".join(lines), file, "exec", dont_inherit=True)))
+    codes = list(inner_codes(compile("".join(lines), file, "exec", dont_inherit=True)))
     return frozenset([*map(_shape, codes), *map(_outline, codes)])
-
-
-def _codes(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _codes(constant)
 
 
 def _outline(code: CodeType) -> Any:

@@ -12,16 +12,15 @@ from collections.abc import Container, Iterator
 from types import ModuleType
 from typing import Any, Final
 
-__all__ = ["SHARED", "annotated", "bare", "is_own"]
+from dthreading.objects.source import assigned_names
+
+__all__ = ["SHARED", "annotated", "is_everywhere", "is_own", "strip"]
 
 SHARED: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
 
-_IDLE_BASES: Final = (typing.Generic, typing.Protocol, object)
+_NO_OP_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
-
-_OF_OTHERS: Final = sys.stdlib_module_names | {"dthreading"}
-"""Modules that every host has."""
 
 _TYPING: Final = frozenset({"typing", "typing_extensions"})
 
@@ -58,7 +57,7 @@ def annotated(statement: ast.AST, names: dict[str, Any]) -> Iterator[Any]:
                         continue  # a Literal, say
 
 
-def bare(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
+def strip(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
     """Strips the statement in place, and returns it.
 
     Args:
@@ -71,35 +70,39 @@ def bare(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
     return _Stripper(names, typed).visit(statement)
 
 
-def _made_in(statement: ast.AST) -> frozenset[str]:
+def _locals_of(statement: ast.AST) -> frozenset[str]:
     """The names of arguments and local variables, whose values are unknown here."""
-    nodes = list(ast.walk(statement))
-    made = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
-    return frozenset(made | {node.arg for node in nodes if isinstance(node, ast.arg)})
+    arguments = {node.arg for node in ast.walk(statement) if isinstance(node, ast.arg)}
+    return frozenset(arguments | {node.id for node in assigned_names(statement)})
+
+
+def is_everywhere(module: str) -> bool:
+    """Whether every host has this module: it is part of Python or of dthreading."""
+    package = module.partition(".")[0]
+    return package in sys.stdlib_module_names or package == "dthreading"
 
 
 def is_own(module: Any, names: dict[str, Any]) -> bool:
     """Whether a module is the user's: neither Python's nor installed, unless the class is installed with it."""
-    if not isinstance(module, ModuleType) or (package := module.__name__.partition(".")[0]) in _OF_OTHERS:
+    if not isinstance(module, ModuleType) or is_everywhere(module.__name__):
         return False
     is_installed = "-packages" in (getattr(module, "__file__", None) or "-packages")
-    return not is_installed or package == str(names.get("__name__")).partition(".")[0]
+    return not is_installed or module.__name__.partition(".")[0] == str(names.get("__name__")).partition(".")[0]
 
 
 class _Stripper(ast.NodeTransformer):
     def __init__(self, names: dict[str, Any], typed: bool) -> None:
         self._names, self._typed = names, typed
-        self._made: frozenset[str] = frozenset()
+        self._locals: frozenset[str] = frozenset()
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
         module = self._meaning(node.value)
-        is_read = isinstance(node.ctx, ast.Load) and self._made.isdisjoint(_first_name(node))
+        is_read = isinstance(node.ctx, ast.Load) and self._locals.isdisjoint(_first_name(node))
         if is_read and is_own(module, self._names) and hasattr(module, node.attr):
             name = f"{module.__name__.replace('.', '_')}_{node.attr}"
             name = name.upper() if node.attr.isupper() else name
-            if name not in self._made and self._names.setdefault(name, getattr(module, node.attr)) is getattr(
-                module, node.attr
-            ):
+            value = getattr(module, node.attr)
+            if name not in self._locals and self._names.setdefault(name, value) is value:
                 self._names[f"${name}"] = module, node.attr
                 return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
         self.generic_visit(node)
@@ -108,7 +111,7 @@ class _Stripper(ast.NodeTransformer):
     def visit_Name(self, node: ast.Name) -> ast.expr:
         """Copies a constant list, dict or set at each use: the group keeps no state that objects share."""
         is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper()
-        if not is_constant or node.id in self._made or not isinstance(node.ctx, ast.Load):
+        if not is_constant or node.id in self._locals or not isinstance(node.ctx, ast.Load):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
@@ -127,7 +130,7 @@ class _Stripper(ast.NodeTransformer):
             for one in node.decorator_list
         ]
         node.returns = None
-        _forget_types(node)
+        _drop_type_params(node)
         node.decorator_list = [one for one in node.decorator_list if not self._is_for_checkers(one, _FOR_CHECKERS)]
         node.body = _without_docstring(node.body)
         self.visit_Lambda(node)
@@ -137,9 +140,9 @@ class _Stripper(ast.NodeTransformer):
 
     def visit_Lambda(self, node: Any) -> Any:
         """Arguments and local variables shadow the globals of the same name."""
-        outside, self._made = self._made, self._made | _made_in(node)
+        outside, self._locals = self._locals, self._locals | _locals_of(node)
         self.generic_visit(node)
-        self._made = outside
+        self._locals = outside
         return node
 
     def visit_arg(self, node: ast.arg) -> ast.arg:
@@ -147,8 +150,8 @@ class _Stripper(ast.NodeTransformer):
         return node
 
     def visit_ClassDef(self, node: ast.ClassDef) -> ast.ClassDef:
-        _forget_types(node)
-        node.bases = [_plain_base(base) for base in node.bases if not self._is_idle(base)]
+        _drop_type_params(node)
+        node.bases = [_plain_base(base) for base in node.bases if not self._is_no_op(base)]
         node.decorator_list = [
             one
             for one in node.decorator_list
@@ -167,10 +170,10 @@ class _Stripper(ast.NodeTransformer):
         meant = self._meaning(decorator)
         return getattr(meant, "__module__", "") in _TYPING and getattr(meant, "__name__", "") in names
 
-    def _is_idle(self, base: ast.expr) -> bool:
+    def _is_no_op(self, base: ast.expr) -> bool:
         while isinstance(base, ast.Subscript):  # Generic[T]
             base = base.value
-        return self._meaning(base) in _IDLE_BASES
+        return self._meaning(base) in _NO_OP_BASES
 
     def _name_of(self, decorator: ast.expr) -> str:
         if isinstance(decorator, ast.Call):
@@ -190,13 +193,13 @@ class _Stripper(ast.NodeTransformer):
         if mark in _FIELD_MARKS:
             node.annotation = _plain_base(node.annotation)
         else:
-            is_read = self._typed and not self._made  # else it is in a function
+            is_read = self._typed and not self._locals  # else it is in a function
             node.annotation = ast.Constant(ast.unparse(node.annotation) if is_read else None)
         self.generic_visit(node)
         return node
 
 
-def _forget_types(node: Any) -> None:
+def _drop_type_params(node: Any) -> None:
     """Drops type parameters, as in `class Store[T]` from 3.12 on."""
     if hasattr(node, "type_params"):
         node.type_params = []

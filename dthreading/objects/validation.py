@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading.objects.source import closed_over, is_changed
+from dthreading.objects.source import assigned_attributes, closed_over, is_changed
 from dthreading.objects.stripped_source import is_own
 from dthreading.wire.classes.data import made_of
 from dthreading.wire.classes.marks import is_public, parameters_of, signature_of
@@ -38,12 +38,12 @@ def check_methods(cls: type) -> None:
         raise Refusal(f"{cls.__name__} is a kind of {name}, whose own methods cannot be called there: keep one on self")
     for name in dir(cls):
         method = inspect.getattr_static(cls, name, None)
-        if isinstance(method, FunctionType) and (why := _flaw(method, cls)):
+        if isinstance(method, FunctionType) and (why := _problem(method, cls)):
             code = inspect.unwrap(method).__code__
             raise Refusal(why, code.co_firstlineno, code.co_filename)
 
 
-def _flaw(method: FunctionType, cls: type) -> str:
+def _problem(method: FunctionType, cls: type) -> str:
     name, marks = method.__name__, vars(method)
     if method.__code__ is _MANAGING and not name.startswith("_"):
         return (
@@ -52,7 +52,7 @@ def _flaw(method: FunctionType, cls: type) -> str:
         )
     if (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)) and is_public(name):
         return f"calls of an object happen one after the other, so write {name}() without async"
-    if variable := _kept_around(method, cls):
+    if variable := _closure_state(method, cls):
         return f"{name}() changes the variable {variable} around it, which the group does not keep: keep it on self"
     if (guard := marks.get("when")) is not None:
         has = [one.name for one in parameters_of(method)]
@@ -77,7 +77,7 @@ def _flaw(method: FunctionType, cls: type) -> str:
     return ""
 
 
-def _kept_around(function: Any, cls: type) -> str:
+def _closure_state(function: Any, cls: type) -> str:
     """The name of a closure variable in which a user's decorator keeps state between calls; else ""."""
     while isinstance(function, FunctionType):
         code, defined_in = function.__code__, sys.modules.get(function.__globals__.get("__name__", ""))
@@ -128,12 +128,6 @@ def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
             if type(value) is object:
                 why = f"{cls.__name__}.{name} is an object(), which cannot be sent from there: make it above the class"
                 raise Refusal(why, inner.lineno)
-            if isinstance(value, MUTABLE) and is_changed(name, file) and not _is_each_ones(name, statement):
+            if isinstance(value, MUTABLE) and is_changed(name, file) and name not in assigned_attributes(statement):
                 why = f"{cls.__name__}.{name} is a {type(value).__name__} that all its objects would share, and the"
                 raise Refusal(f"{why} group does not keep: make it in __init__", inner.lineno)
-
-
-def _is_each_ones(name: str, statement: ast.ClassDef) -> bool:
-    """Whether the class assigns an instance attribute of that name."""
-    stored = [one for one in ast.walk(statement) if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)]
-    return any(one.attr == name for one in stored)

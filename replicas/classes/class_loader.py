@@ -78,11 +78,11 @@ class Loaded:
         self.things: dict[str, Any] = {}
         """Classes and functions, by the names under which they are kept."""
         for name, module in self.modules.items():
-            self._note(name, vars(module), name)
+            self._index(name, vars(module), name)
         self.classes = {name: one for name, one in self.things.items() if isinstance(one, type)}
         self.cls: type = self.classes[program.name]
         self.data = Data({**dict(self._records()), **self.classes}, answers=True)
-        self._settle(program.origin.constants)
+        self._set_constants(program.origin.constants)
         for name, module in self._stand_ins.items():
             self.things |= {f"{name}.{own}": one for own, one in vars(module).items() if not own.startswith("_")}
         self.names = {id(one): name for name, one in reversed(self.things.items())}
@@ -98,7 +98,7 @@ class Loaded:
             if name not in self.modules:
                 self.modules[name] = ModuleType(name)
                 vars(self.modules[name])["__builtins__"] = self._builtins
-            for inner in _codes(code):
+            for inner in syntax_trees.inner_codes(code):
                 self.codes.setdefault((name, inner.co_qualname), []).append(inner)
         self.enter()
         while parts:  # with circular uses, a statement may come before what it needs
@@ -130,7 +130,7 @@ class Loaded:
 
     # --- what is in it
 
-    def _note(self, module: str, names: dict[str, Any] | Any, owner: str) -> None:
+    def _index(self, module: str, names: dict[str, Any] | Any, owner: str) -> None:
         for name, value in names.items():
             path = f"{owner}.{name}"
             if isinstance(value, Enum) and type(value).__name__ == name:  # `MISSING = object()`
@@ -138,7 +138,7 @@ class Loaded:
             if isinstance(value, type) and value.__module__ == module and not name.startswith("$"):
                 if owner == module or value.__qualname__.endswith(f".{name}"):
                     self.things[path] = value
-                    self._note(module, vars(value), path)
+                    self._index(module, vars(value), path)
             elif isinstance(function := getattr(value, "__func__", value), FunctionType | _CACHED):
                 self.things[path] = function
 
@@ -149,7 +149,7 @@ class Loaded:
                 if is_record(value) and value.__module__ not in self.modules:
                     yield f"{value.__module__}.{value.__qualname__}", value
 
-    def _settle(self, constants: dict[str, bytes]) -> None:
+    def _set_constants(self, constants: dict[str, bytes]) -> None:
         for path, value in constants.items():
             owner, _, name = path.rpartition(".")
             setattr(self.classes[owner], name, self.data.loads(value))
@@ -167,9 +167,9 @@ class Loaded:
             for name, value in names.items():
                 if not name.startswith("__"):
                     held = value.value if type(value) is _Constant else value
-                    yield from self._changeable(f"{owner}.{name}", held, is_copied=name.isupper())
+                    yield from self._mutable_parts(f"{owner}.{name}", held, is_copied=name.isupper())
             for name, field in names.get("__dataclass_fields__", {}).items():
-                yield from self._changeable(f"the default of {owner}.{name}", field.default_factory)
+                yield from self._mutable_parts(f"the default of {owner}.{name}", field.default_factory)
         for name, function in self.things.items():
             if isinstance(function, FunctionType) and function.__globals__.get("__builtins__") is self._builtins:
                 for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
@@ -184,13 +184,13 @@ class Loaded:
                         if not callable(cell.cell_contents):
                             yield f"the variable {variable} around {name}()", cell
 
-    def _changeable(self, path: str, value: Any, *, is_copied: bool = False) -> Iterator[tuple[str, Any]]:
+    def _mutable_parts(self, path: str, value: Any, *, is_copied: bool = False) -> Iterator[tuple[str, Any]]:
         """Yields the value if it is mutable and not a library's. For a copied constant, yields the instances in it."""
         if type(value) is tuple or (is_copied and type(value) in _CONSTANT):
             items = value.items() if type(value) is dict else () if type(value) is set else enumerate(value)
             for at, (key, one) in enumerate(items):
                 inner = f"{path}[{key!r}]" if isinstance(key, str | int | Enum) else f"{path}[{at}]"
-                yield from self._changeable(inner, one, is_copied=is_copied and type(value) is not tuple)
+                yield from self._mutable_parts(inner, one, is_copied=is_copied and type(value) is not tuple)
             return
         value = value.__self__ if type(value) is MethodType else value  # `next_id = count().__next__`
         is_ours = isinstance(value, _CONTAINERS) or id(type(value)) in self.names or type(value).__module__ == "queue"
@@ -223,10 +223,3 @@ def _ready_made() -> CodeType:
     code = SourceFileLoader(READY, file).get_code(READY)
     assert code is not None
     return code
-
-
-def _codes(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _codes(constant)

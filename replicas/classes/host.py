@@ -82,9 +82,9 @@ class Host:
         self._clock.told(self._told_ms)
         try:
             return self._batch(run)
-        except Corrupted as spoilt:
+        except Corrupted as corrupted:
             self._runs, self._busy = {}, {}
-            return Failed(run.number, self._key, *spoilt.args)
+            return Failed(run.number, self._key, *corrupted.args)
 
     def _batch(self, run: _Run) -> Done:
         is_new = run.stored is not None and self._load(run, run.stored)
@@ -111,17 +111,17 @@ class Host:
                 instance.left(*about)
             elif tag == Tag.RING:
                 if about[0]:
-                    instance.ring()
+                    instance.run_timers()
                 instance.is_served = not instance.waiting
         change = b""
         if instance.has_changed or is_new:
             is_as_made = loaded.is_pure and not instance.has_changed
             change = pack(Change(run.written_by, is_as_made, *instance.image.change()))
         asks_again = bool(instance.waiting) and not loaded.is_pure
-        said = instance.steps, change, instance.seen, self._clock.time_ms(), instance.due_ms, asks_again
+        results = instance.steps, change, instance.seen, self._clock.time_ms(), instance.due_ms, asks_again
         instance.has_changed = False
         instance.steps, instance.seen = [], []
-        return Done(run.number, *said, bool(instance.methods.left), instance.trouble)
+        return Done(run.number, *results, bool(instance.methods.left), instance.trouble)
 
     # --- from the log to an instance
 
@@ -181,7 +181,7 @@ class Host:
         loaded.enter()
         image, old = Image(loaded), stored.written_by[0]
         if not (stored.image or stored.rows):
-            image.me = _made(loaded, stored.made_of)
+            image.me = _construct(loaded, stored.made_of)
             image.capture(sys.maxsize)
             return image
         doing = "its state does not fit the class any more:"
@@ -194,7 +194,7 @@ class Host:
                 doing = f"its state is of version {old}, and upgrade() raised"
                 image.me.upgrade(old)
             elif stored.written_by[1] != loaded.digest:
-                _complete(image.me, loaded, stored.made_of)
+                _add_new_attributes(image.me, loaded, stored.made_of)
         except MemoryError:
             raise
         except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
@@ -210,7 +210,7 @@ class _NotMade(Exception):
     """`__init__` has raised; the arguments are the error for its caller."""
 
 
-def _made(loaded: Loaded, made_of: bytes) -> Any:
+def _construct(loaded: Loaded, made_of: bytes) -> Any:
     try:
         arguments, named = loaded.data.loads(made_of)
         return loaded.cls(*arguments, **named)
@@ -220,8 +220,8 @@ def _made(loaded: Loaded, made_of: bytes) -> Any:
         raise _NotMade(*loaded.data.dumps_error(error, 64 * 1024), *loaded.place_of(error)) from None
 
 
-def _complete(me: Any, loaded: Loaded, made_of: bytes) -> None:
+def _add_new_attributes(me: Any, loaded: Loaded, made_of: bytes) -> None:
     """Adds the attributes that a new `__init__` makes, when the class was edited and `upgrade` does not apply."""
     with contextlib.suppress(_NotMade, TypeError):  # it takes other arguments now, or has no `__dict__`
-        for name, value in vars(_made(loaded, made_of)).items():
+        for name, value in vars(_construct(loaded, made_of)).items():
             vars(me).setdefault(name, value)

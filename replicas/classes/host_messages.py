@@ -50,7 +50,7 @@ class Tag(IntEnum):
     CALL = 3
     """Key, method, arguments, whether it may wait, whether it is a read. Also in a journal."""
     GONE = 4
-    """The key of a call that waits no more. Also in a journal."""
+    """The key of a call that no longer waits. Also in a journal."""
     LEFT = 5
     """A session that has ended. Also in a journal."""
     RING = 6
@@ -114,7 +114,7 @@ class Done(NamedTuple):
     change: bytes
     """A packed `Change`; empty: there is none."""
     seen: Any
-    """(key, answer) of reads that have changed nothing. They stand in no log."""
+    """(key, answer) of reads that have changed nothing. They are not logged."""
     now_ms: int
     due_ms: int | None
     """When an `@at` method is due."""

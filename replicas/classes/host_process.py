@@ -32,45 +32,45 @@ _PR_SET_PDEATHSIG: Final = 1
 class _Lines(io.TextIOBase):
     """Replaces `sys.stdout` or `sys.stderr`, and prefixes each line with the name of the running object."""
 
-    whose = ""
+    prefix = ""
 
     def __init__(self) -> None:
-        self._begun = ""
+        self._partial = ""
 
     def write(self, text: str) -> int:
-        *lines, self._begun = (self._begun + text).split("\n")
+        *lines, self._partial = (self._partial + text).split("\n")
         for line in lines:
-            os.write(2, f"{_Lines.whose!r}: {line}\n".encode(errors="backslashreplace"))
+            os.write(2, f"{_Lines.prefix!r}: {line}\n".encode(errors="backslashreplace"))
         return len(text)
 
     def fileno(self) -> int:
         return 2
 
 
-def main(told: int, says: int, board_number: int, path: list[str]) -> None:
+def main(in_fd: int, out_fd: int, board_fd: int, path: list[str]) -> None:
     """Serves until its replica has gone. `path`: the `sys.path` of the program that registered the classes."""
-    board, answers, news = mmap.mmap(board_number, BOARD.size), os.fdopen(says, "wb"), select.poll()
-    news.register(told, select.POLLIN)
-    os.set_inheritable(told, False)
-    os.set_inheritable(says, False)
-    _settle_in(path)
+    board, answers, poller = mmap.mmap(board_fd, BOARD.size), os.fdopen(out_fd, "wb"), select.poll()
+    poller.register(in_fd, select.POLLIN)
+    os.set_inheritable(in_fd, False)
+    os.set_inheritable(out_fd, False)
+    _set_up_process(path)
     serials = count(1)
 
     def begins(run: int, key: Key, name: str) -> None:
-        _Lines.whose = name
+        _Lines.prefix = name
         BOARD.pack_into(board, 0, next(serials), run, *key)
 
     clock = Clock(time.time, slack_s=0.002)
     time.monotonic = clock.time  # a time stored on `self` must mean the same in the next host
-    host, held, pid = Host(clock, begins, is_alone=True), bytearray(), os.getpid()
+    host, buffer, pid = Host(clock, begins, is_alone=True), bytearray(), os.getpid()
     while os.getpid() == pid:  # a method may fork
         begins(0, MAKING, "")
-        if not host.due or news.poll(0):
-            came = os.read(told, READ_BYTES)
-            if not came:
+        if not host.due or poller.poll(0):
+            data = os.read(in_fd, READ_BYTES)
+            if not data:
                 break
-            held += came
-            for message in frames(held):
+            buffer += data
+            for message in frames(buffer):
                 host.step(message)
         if host.due:
             answers.write(frame(host.take()))
@@ -78,7 +78,7 @@ def main(told: int, says: int, board_number: int, path: list[str]) -> None:
     os._exit(0)  # without waiting for threads that a method has started
 
 
-def _settle_in(path: list[str]) -> None:
+def _set_up_process(path: list[str]) -> None:
     """Limits this process so that it neither starves the replica of memory nor outlives it; redirects its output."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     most = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE

@@ -34,18 +34,20 @@ class Past(NamedTuple):
     """The outcomes of the journal's calls that the log still has as waiting."""
 
 
-def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goes_on: Callable[[], None]) -> Past:
+def replay(
+    stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], report_progress: Callable[[], None]
+) -> Past:
     """Runs the journal.
 
     Args:
         stored: the object.
         upgraded: makes the instance of a class and version from a state.
-        goes_on: called now and then, to show that the replay makes progress.
+        report_progress: called now and then, to show that the replay makes progress.
 
     """
     if not stored.journal:
         return Past(stored, [])
-    replaying = _Replay(stored, upgraded, goes_on)
+    replaying = _Replay(stored, upgraded, report_progress)
     for tag, *about in stored.journal:
         replaying.event(tag, about)
     return replaying.past()
@@ -53,21 +55,21 @@ def replay(stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goe
 
 class _Replay:
     def __init__(
-        self, stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], goes_on: Callable[[], None]
+        self, stored: Stored, upgraded: Callable[[Loaded, int, Stored], Image], report_progress: Callable[[], None]
     ) -> None:
         self._stored = stored._replace(journal=())
-        self._upgraded, self._goes_on = upgraded, goes_on
+        self._upgraded, self._report_progress = upgraded, report_progress
         self._clock = Clock(lambda: 0.0)
         self._class = stored.version, stored.program
         self._instance: Instance | None = None
         self._waiting: dict[Key, tuple[str, bytes]] = {}
         """The waiting calls, while there is no instance."""
-        self._still = {key for key, _ in stored.waiting}
+        self._still_waiting = {key for key, _ in stored.waiting}
         self._steps: dict[Key, tuple[int, Key, Any]] = {}
 
     def event(self, tag: int, about: list[Any]) -> None:
         if tag in {Tag.CLASS, Tag.RESET}:
-            self._put_away()
+            self._save()
             if tag == Tag.CLASS:
                 self._class = about[0], about[1]
             else:
@@ -79,25 +81,25 @@ class _Replay:
         else:
             if tag == Tag.TIME:
                 self._clock.told(about[0])
-            if (instance := self._present()) is not None:
+            if (instance := self._instantiate()) is not None:
                 self._run(instance, tag, about)
 
     def _run(self, instance: Instance, tag: int, about: list[Any]) -> None:
         if tag == Tag.TIME:
-            instance.ring()
+            instance.run_timers()
             instance.is_served = False
         else:
-            ways: dict[int, Any] = {Tag.CALL: instance.call, Tag.GONE: instance.gone, Tag.LEFT: instance.left}
-            ways[tag](*about)
+            handlers: dict[int, Any] = {Tag.CALL: instance.call, Tag.GONE: instance.gone, Tag.LEFT: instance.left}
+            handlers[tag](*about)
         while True:
-            self._steps |= {one[1]: one for one in instance.steps if one[1] in self._still}
+            self._steps |= {one[1]: one for one in instance.steps if one[1] in self._still_waiting}
             instance.steps = []
             instance.begin()
             if instance.is_served:
                 return
             instance.serve()
 
-    def _present(self) -> Instance | None:
+    def _instantiate(self) -> Instance | None:
         if self._instance is None:
             version, program = self._class
             try:
@@ -106,13 +108,13 @@ class _Replay:
                 raise
             except Exception:  # noqa: BLE001 - it failed originally too, and changed nothing
                 return None
-            self._instance = Instance(image, self._clock, lambda _: self._goes_on())
+            self._instance = Instance(image, self._clock, lambda _: self._report_progress())
             for key, payload in self._waiting.items():
                 self._instance.waits(key, *payload)
             self._run(self._instance, Tag.GONE, [()])
         return self._instance
 
-    def _put_away(self) -> None:
+    def _save(self) -> None:
         instance, self._instance = self._instance, None
         if instance is not None:
             image, tables = instance.image.whole()
@@ -121,8 +123,8 @@ class _Replay:
             self._waiting = {key: (one.method.name, one.arguments) for key, one in instance.waiting.items()}
 
     def past(self) -> Past:
-        self._put_away()
-        waiting = [(key, payload) for key, payload in self._waiting.items() if key in self._still]
+        self._save()
+        waiting = [(key, payload) for key, payload in self._waiting.items() if key in self._still_waiting]
         steps = self._steps | {key: (Step.SENT_ON, key, payload) for key, payload in waiting}
         return Past(self._stored._replace(waiting=waiting), [*steps.values()])
 

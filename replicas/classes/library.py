@@ -121,16 +121,16 @@ def _like(name: str, original: str, **instead: Any) -> ModuleType:
 def _dates(clock: Clock) -> dict[str, type]:
     """Stand-ins for `datetime` and `date` that use this clock, and make instances of the real classes."""
 
-    class Standing(type):
+    class StandInType(type):
         def __instancecheck__(cls, value: object) -> bool:
             return isinstance(value, cls.__base__) if cls in made else super().__instancecheck__(value)  # type: ignore[arg-type]
 
-    def standing(real: Any, **asking: Callable[..., Any]) -> type:
+    def stand_in(real: Any, **overrides: Callable[..., Any]) -> type:
         def new(cls: Any, *arguments: Any, **named: Any) -> Any:
             return real.__new__(real if cls in made else cls, *arguments, **named)
 
-        methods = {name: classmethod(function) for name, function in asking.items()}
-        return Standing(real.__name__, (real,), {"__new__": new, "__slots__": (), **methods})
+        methods = {name: classmethod(function) for name, function in overrides.items()}
+        return StandInType(real.__name__, (real,), {"__new__": new, "__slots__": (), **methods})
 
     def now(cls: Any, tz: Any = None) -> Any:
         return cls.fromtimestamp(clock.time(), tz)
@@ -141,7 +141,7 @@ def _dates(clock: Clock) -> dict[str, type]:
     def utcnow(cls: Any) -> Any:
         return now(cls, dt.UTC).replace(tzinfo=None)
 
-    made = [standing(dt.datetime, now=now, today=today, utcnow=utcnow), standing(dt.date, today=today)]
+    made = [stand_in(dt.datetime, now=now, today=today, utcnow=utcnow), stand_in(dt.date, today=today)]
     return {cls.__name__: cls for cls in made}
 
 

@@ -41,7 +41,7 @@ class Tracker:
         """Keys whose values can change in place, so that reading one counts as touching it."""
         self.resident: dict[Any, None] = {}
         self.touched: dict[Any, None] = {}
-        """Keys of entries that may have changed; those that are new stand in their order."""
+        """Keys of entries that may have changed; new ones are in the order of insertion."""
         self.gone: set[Any] = set()
         self._serial = 0
         self._prepared: dict[Any, _Row] = {}
@@ -182,7 +182,7 @@ class Table:
     tracker: Tracker
 
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
-        return cls.base(*arguments, **named)  # whoever copies one gets a plain one
+        return cls.base(*arguments, **named)  # a copy is a plain dict
 
     @classmethod
     def made(cls, number: int) -> Any:

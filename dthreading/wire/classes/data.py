@@ -54,7 +54,6 @@ _MAPS: Final[dict[str, Any]] = {"object_pairs_hook": dict} if msgpack.Unpacker._
 _SLACK_BYTES: Final = 8
 """How much longer an int may be than a client's largest, since objects add them up."""
 
-
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 """The types that are plain data and contain nothing else."""
 
@@ -73,19 +72,15 @@ Writer: TypeAlias = Callable[[Any], tuple[Any, ...]]
 Reader: TypeAlias = Callable[..., Any]
 
 
-def _of_a_timedelta(value: timedelta) -> tuple[Any, ...]:
-    return "timedelta", value.days, value.seconds, value.microseconds
-
-
-def _of_a_timezone(value: Any) -> tuple[Any, ...]:
+def _write_timezone(value: Any) -> tuple[Any, ...]:
     return "timezone", *value.__getinitargs__()
 
 
-def _of_a_clock(tag: str) -> Writer:
+def _clock_writer(tag: str) -> Writer:
     """The writer for datetimes and times, whose ISO text lacks the fold and the timezone's name."""
 
     def write(value: Any) -> tuple[Any, ...]:
-        zone = value.tzinfo if type(value.tzinfo) is timezone and len(_of_a_timezone(value.tzinfo)) > 2 else None
+        zone = value.tzinfo if type(value.tzinfo) is timezone and len(_write_timezone(value.tzinfo)) > 2 else None
         more = (value.fold, zone) if value.fold or zone is not None else ()
         return tag, value.isoformat(), *more
 
@@ -112,11 +107,11 @@ WRITERS: Final[dict[type, Writer]] = {
     defaultdict: lambda value: ("dict", dict(value)),
     Decimal: lambda value: ("Decimal", str(value)),
     Fraction: lambda value: ("Fraction", value.numerator, value.denominator),
-    datetime: _of_a_clock("datetime"),
+    datetime: _clock_writer("datetime"),
     date: lambda value: ("date", value.isoformat()),
-    time: _of_a_clock("time"),
-    timedelta: _of_a_timedelta,
-    timezone: _of_a_timezone,
+    time: _clock_writer("time"),
+    timedelta: lambda value: ("timedelta", value.days, value.seconds, value.microseconds),
+    timezone: _write_timezone,
     range: lambda value: ("range", value.start, value.stop, value.step),
     slice: lambda value: ("slice", value.start, value.stop, value.step),
     UUID: lambda value: ("UUID", value.hex),
@@ -194,7 +189,7 @@ class Data:
         if type(value) in SCALARS or (type(value) is list and SCALARS.issuperset(map(type, value))):
             writing: Callable[[Any], bytes] = _pack_flat
         else:
-            writing = _Writing(self, exactly).pack
+            writing = _Encoder(self, exactly).pack
         try:
             return writing(value)
         except (ValueError, OverflowError, RecursionError) as error:
@@ -320,7 +315,7 @@ class Data:
         return made
 
 
-class _Writing:
+class _Encoder:
     """Encodes one value, and tracks the depth of nesting."""
 
     def __init__(self, data: Data, exactly: bool) -> None:

@@ -18,10 +18,10 @@ from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, Modul
 from typing import Any, Final
 from uuid import UUID
 
-__all__ = ["ATOMS", "begun", "filled", "is_immutable", "is_misread", "state_of", "taken_apart"]
+__all__ = ["ATOMS", "begun", "filled", "is_immutable", "needs_taking_apart", "state_of", "taken_apart"]
 
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
-_LASTING: Final = ATOMS | {date, datetime, time, timedelta, timezone, Decimal, Fraction, UUID, range, ModuleType}
+_IMMUTABLE: Final = ATOMS | {date, datetime, time, timedelta, timezone, Decimal, Fraction, UUID, range, ModuleType}
 
 _VALUES: Final[dict[type, Any]] = {
     str: str.__str__,
@@ -55,7 +55,7 @@ def state_of(value: Any) -> dict[str, Any]:
 def is_immutable(value: Any) -> bool:
     """Whether the value cannot change, so that a copy serves as well."""
     kind = type(value)
-    if kind in _LASTING or isinstance(value, type | Enum):
+    if kind in _IMMUTABLE or isinstance(value, type | Enum):
         return True
     if isinstance(value, tuple | frozenset):
         return not getattr(value, "__dict__", None) and all(map(is_immutable, value))
@@ -70,7 +70,7 @@ def is_immutable(value: Any) -> bool:
     )
 
 
-def is_misread(kind: type, own: Container[int]) -> bool:
+def needs_taking_apart(kind: type, own: Container[int]) -> bool:
     """Whether `pickle` would call methods of a class that defines no pickling hooks. `own`: the ids of
     users' classes.
     """

@@ -9,11 +9,13 @@ a class's identity. Only the first line number of each statement is kept, for er
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterator
+from types import CodeType
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 
-__all__ = ["DEPTH_MAX", "Refusal", "plain", "tree", "unlined"]
+__all__ = ["DEPTH_MAX", "Refusal", "inner_codes", "plain", "tree", "unlined"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -189,3 +191,11 @@ def _parts(value: Any, line: int, depth: int) -> list[Any]:
 
 def _part(value: Any, line: int, depth: int) -> Any:
     return _tree(value, line, depth) if type(value) is tuple else value
+
+
+def inner_codes(code: CodeType) -> Iterator[CodeType]:
+    """The code of all functions and classes in a compiled tree, at any depth."""
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from inner_codes(constant)
