@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire.codec import pack_state
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
-from replicas.machine.snapshot import image_of_head, image_of_object, image_of_session, weight
+from replicas.machine.snapshot import Image, image_of_head, image_of_object, image_of_session, weight
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 
@@ -42,8 +42,6 @@ _DIGEST_BYTES: Final = 8
 _PART: Final = struct.Struct(f">q{_DIGEST_BYTES}s")
 PART_BYTES: Final = _PART.size
 
-_Image = Iterator[tuple[Any, ...]]
-
 
 class AuditDigester:
     """Digests the parts that one audit names. The images are taken at once, and hashed in slices.
@@ -58,7 +56,7 @@ class AuditDigester:
         self.is_whole = len(audit.objects) >= len(machine.registry.numbers)
         """Whether the audit covers all objects."""
         self._names: dict[int, tuple[str, ...]] = {}
-        self._images: dict[int, _Image] = {HEAD: _try_image(_head, machine)}
+        self._images: dict[int, Image] = {HEAD: _try_image(_head, machine)}
         for id, handles in audit.sessions:
             session = machine.sessions.get(id)
             if session is not None:
@@ -116,7 +114,7 @@ def digests(parts: bytes) -> dict[int, bytes]:
     return dict(_PART.iter_unpack(parts))
 
 
-def _try_image(image: Callable[..., _Image], *of: Any) -> _Image:
+def _try_image(image: Callable[..., Image], *of: Any) -> Image:
     try:
         return image(*of)
     except MemoryError:
@@ -129,7 +127,7 @@ def _unreadable(error: Exception) -> bytes:
     return b"cannot be read: " + type(error).__name__.encode()
 
 
-def _head(machine: Machine) -> _Image:
+def _head(machine: Machine) -> Image:
     registry = machine.registry
     counts = (len(machine.sessions), len(registry.objects), len(registry.namespaces))
     return iter([counts, *image_of_head(machine)])
@@ -139,7 +137,7 @@ def _is_alive(obj: Replicated) -> bool:
     return obj.fault is not GONE
 
 
-def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> _Image:
+def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> Image:
     namespaces = machine.registry.namespaces
     uses = [(name, namespaces[name].sessions, namespaces[name].epoch) for name in session.namespaces]
     counts = (len(session.handles), len(session.holdings), *uses)

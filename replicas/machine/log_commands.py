@@ -25,7 +25,6 @@ __all__ = [
     "Forget",
     "Hears",
     "Inherit",
-    "Internal",
     "Logged",
     "Move",
     "Ran",
@@ -170,11 +169,10 @@ class Forced(NamedTuple):
     """The operator, for display."""
 
 
-Internal: TypeAlias = (
-    Expire | Reset | Delete | Admit | Dismiss | Audit | Define | Forget | Tick | Move | Inherit | Hears | Forced
-    | Ran | Adopt
+Logged: TypeAlias = (
+    messages.Command | Expire | Reset | Delete | Admit | Dismiss | Audit | Define | Forget | Tick | Move | Inherit
+    | Hears | Forced | Ran | Adopt
 )  # fmt: skip
-Logged: TypeAlias = messages.Command | Internal
 
 _CLIENT_TAGS: Final = {tag: cls for tag, cls in TAGS.items() if cls in messages.COMMANDS}
 _INTERNAL_TAGS: Final[dict[int, type]] = {

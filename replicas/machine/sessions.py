@@ -8,6 +8,8 @@ is stale. This module only holds the data; `core` has the rules.
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from dthreading.wire.messages import Reply, Status
 from replicas.objects.base import Operation, Refused, Replicated
 from replicas.objects.wait_queue import Waiter
@@ -25,18 +27,16 @@ def parked(call_slot: int, number: int) -> Reply:
     return Reply(call_slot, number, int(Status.PARKED), None)
 
 
+@dataclass(slots=True, eq=False)
 class CallSlot:
     """At most one of `waiter` and `reply` is set; neither: the answer was acknowledged."""
 
-    __slots__ = ("number", "operation", "reply", "subject", "waiter")
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.waiter: Waiter | None = None
-        self.reply: Reply | None = None
-        # The object and operation to tell when the answer is acknowledged or undone; None after that.
-        self.subject: Replicated | None = None
-        self.operation: Operation | None = None
+    number: int
+    waiter: Waiter | None = None
+    reply: Reply | None = None
+    # The object and operation to tell when the answer is acknowledged or undone; None after that.
+    subject: Replicated | None = None
+    operation: Operation | None = None
 
     @property
     def is_final(self) -> bool:
@@ -56,43 +56,28 @@ class CallSlot:
         self.operation = operation
 
 
+@dataclass(slots=True, eq=False)
 class Session:
-    """One client. `id` is the slot of its `Open`."""
+    """One client. `id` is the slot of its `Open`. The fields up to `handle_top` are in the order of snapshots."""
 
-    __slots__ = (
-        "call_slots",
-        "epoch",
-        "handle_top",
-        "handles",
-        "holdings",
-        "id",
-        "label",
-        "namespace",
-        "namespaces",
-        "nonce",
-        "ttl_ms",
-        "waits",
-    )  # fmt: skip
-
-    def __init__(self, id: int, nonce: bytes, ttl_ms: int, namespace: str, label: str) -> None:
-        self.id = id
-        self.nonce = nonce
-        self.ttl_ms = ttl_ms
-        self.namespace = namespace
-        self.label = label
-        self.epoch = 1
-        """Raised by every Open and Resume, which makes any Expire proposed earlier stale."""
-        self.call_slots: dict[int, CallSlot] = {}
-        self.handles: dict[int, Replicated | Refused] = {}
-        """The object of each handle, or why its Attach was refused."""
-        self.handle_top = 0
-        """The highest handle ever attached or detached, which exposes a duplicate or late Attach."""
-        self.holdings: dict[int, Replicated] = {}
-        """By number, the objects that must be told when the session ends, in the order of acquisition."""
-        self.waits: dict[int, Waiter] = {}
-        """By call slot, its parked calls in the order they parked."""
-        self.namespaces: dict[str, None] = {}
-        """Its own namespace, and those of all objects that it has attached to."""
+    id: int
+    nonce: bytes = field(repr=False)
+    ttl_ms: int
+    namespace: str
+    label: str
+    epoch: int = 1
+    """Raised by every Open and Resume, which makes any Expire proposed earlier stale."""
+    handle_top: int = 0
+    """The highest handle ever attached or detached, which exposes a duplicate or late Attach."""
+    call_slots: dict[int, CallSlot] = field(default_factory=dict)
+    handles: dict[int, Replicated | Refused] = field(default_factory=dict)
+    """The object of each handle, or why its Attach was refused."""
+    holdings: dict[int, Replicated] = field(default_factory=dict)
+    """By number, the objects that must be told when the session ends, in the order of acquisition."""
+    waits: dict[int, Waiter] = field(default_factory=dict)
+    """By call slot, its parked calls in the order they parked."""
+    namespaces: dict[str, None] = field(default_factory=dict)
+    """Its own namespace, and those of all objects that it has attached to."""
 
 
 class Sessions(dict[int, Session]):

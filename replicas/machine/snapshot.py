@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
@@ -27,6 +27,7 @@ from replicas.objects.registry import GONE, Namespace
 from replicas.objects.wait_queue import Waiter
 
 __all__ = [
+    "Image",
     "SnapshotWriter",
     "image_of_head",
     "image_of_object",
@@ -43,6 +44,9 @@ _LENGTH_BYTES: Final = 4
 
 _VALUE_WEIGHT: Final = 20
 """Packing one value of a row takes as long as this many bytes; a large object has many small values."""
+
+Image: TypeAlias = Iterator[tuple[Any, ...]]
+"""The records of one session, one object, or the head."""
 
 
 class _Record(IntEnum):
@@ -90,13 +94,12 @@ class SnapshotWriter:
         # Invariant: what is in _unsaved_... has not changed since the snapshot began.
         self._unsaved_sessions = dict(self._sessions)
         self._unsaved_objects = dict(self._objects)
-        self._images: dict[int, Iterator[tuple[Any, ...]]] = {}
+        self._images: dict[int, Image] = {}
         """Images taken ahead of their turn: a session's under its id, an object's under minus its number."""
         namespaces = [
             (_Record.NAMESPACE, name, one.sessions, one.epoch) for name, one in state.registry.namespaces.items()
         ]
         self._records = self._in_order([*image_of_head(state), *namespaces])
-        self.done = False
 
     def save_session(self, session: Session) -> None:
         """Takes its image, if that is still needed."""
@@ -129,7 +132,6 @@ class SnapshotWriter:
 
     def close(self) -> None:
         """Finishes or abandons the snapshot."""
-        self.done = True
         self._state.snapshot_done(self)
 
     def _was_alive(self, obj: Replicated) -> bool:
@@ -150,7 +152,7 @@ class SnapshotWriter:
 # --- images: always copies, since the state changes while they are written --------------------------------------
 
 
-def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
+def image_of_head(state: State) -> Image:
     """The global records: counters, settings, digest, members, classes and moved names."""
     round, replica = state.ballot_in_force
     settings = state.limits.to_settings()
@@ -169,7 +171,7 @@ def image_of_head(state: State) -> Iterator[tuple[Any, ...]]:
 
 def image_of_session(
     session: Session, is_alive: Callable[[Replicated], bool], handles: Iterable[int] | None = None
-) -> Iterator[tuple[Any, ...]]:
+) -> Image:
     """A session's records.
 
     Args:
@@ -206,7 +208,7 @@ def image_of_session(
     return iter(records)
 
 
-def image_of_object(saved: Replicated) -> Iterator[tuple[Any, ...]]:
+def image_of_object(saved: Replicated) -> Image:
     """An object's records."""
     identity = (saved.number, saved.namespace, saved.name, saved.kind, saved.arguments, saved.lifetime)
     fault = None if saved.fault is None else saved.fault.value
@@ -291,10 +293,10 @@ class _Loader:
                 (self._state.registry.inherited,) = fields
             case _Record.NAMESPACE:
                 name, sessions, epoch = fields
-                namespace = self._state.registry.namespaces[name] = Namespace()
-                namespace.sessions, namespace.epoch = sessions, epoch
+                self._state.registry.namespaces[name] = Namespace(sessions, epoch)
             case _Record.SESSION:
-                self._new_session(*fields)
+                self._session = Session(*fields)
+                self._state.sessions.add(self._session)
             case _Record.CALL_SLOT | _Record.WAIT | _Record.HANDLE | _Record.HOLDING | _Record.USES:
                 assert self._session is not None
                 self._links.append((self._session, record))
@@ -323,13 +325,6 @@ class _Loader:
         state.applied, state.fence, state.registry.made = applied, fence, made
         state.ballot_in_force, state.configuration_epoch = (round, replica), epoch
         state.digest = digest
-
-    def _new_session(
-        self, id: int, nonce: bytes, ttl_ms: int, namespace: str, label: str, epoch: int, handle_top: int
-    ) -> None:
-        session = self._session = Session(id, nonce, ttl_ms, namespace, label)
-        session.epoch, session.handle_top = epoch, handle_top
-        self._state.sessions.add(session)
 
     def _new_object(
         self, number: int, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int,

@@ -352,12 +352,14 @@ class SimpleQueue(Replicated):
         if which == _PART:
             self.large_items.load_row(value)
         elif which == _STORE:
-            self.store.load_row(value)
-            self.add_bytes(0, len((value[0] if len(value) == 2 else value)[2]))
+            _, _, item, putter = self.store.load_row(value)
+            self.add_bytes(putter, len(item))
         else:
             self.deliveries.load_row(value)
-            if self.redelivers and len(value) > 2:
-                self.add_bytes(0, len(value[4][2]))
+
+    def restored(self) -> None:
+        for _, _, item, putter in self.deliveries.kept():
+            self.add_bytes(putter, len(item))
 
 
 class Queue(SimpleQueue):

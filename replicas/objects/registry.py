@@ -8,6 +8,7 @@ lease after the last session that used their namespace (`reset`).
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Final
 
 from dthreading.wire.limits import OP_BYTES_MAX
@@ -26,16 +27,14 @@ ARGUMENTS_SHOWN: Final = 200
 GONE: Final = Refused("gone", "the object was deleted, or has ended with the last session that used it")
 
 
+@dataclass(slots=True)
 class Namespace:
     """The number of sessions that use a namespace, and the objects that are dropped one lease after the last."""
 
-    __slots__ = ("automatic", "epoch", "sessions")
-
-    def __init__(self) -> None:
-        self.sessions = 0
-        self.epoch = 0
-        """The slot in which a session last joined, which makes any Reset proposed earlier stale."""
-        self.automatic: dict[int, Replicated] = {}
+    sessions: int = 0
+    epoch: int = 0
+    """The slot in which a session last joined, which makes any Reset proposed earlier stale."""
+    automatic: dict[int, Replicated] = field(default_factory=dict)
 
 
 class Registry:

@@ -40,7 +40,7 @@ class Store(Protocol):
     def put_back(self, entries: list[Entry]) -> None: ...
     def take_out(self, priority: Any, serial: int) -> Entry | None: ...
     def dump_rows(self) -> Iterable[Any]: ...
-    def load_row(self, row: Any) -> None: ...
+    def load_row(self, row: Any) -> Entry: ...
 
 
 class Fifo:
@@ -76,8 +76,9 @@ class Fifo:
     def dump_rows(self) -> Iterable[Any]:
         return (entry[ROW] for entry in list(self._entries))
 
-    def load_row(self, row: tuple[Any, int, bytes]) -> None:
+    def load_row(self, row: tuple[Any, int, bytes]) -> Entry:
         self._entries.append((*row, 0))
+        return self._entries[-1]
 
 
 class Lifo(Fifo):
@@ -159,9 +160,10 @@ class Sorted:
         blocks = [block[:] for block in self._blocks]
         return ((entry[ROW], position == 0) for block in blocks for position, entry in enumerate(block))
 
-    def load_row(self, row: tuple[tuple[Any, int, bytes], bool]) -> None:
+    def load_row(self, row: tuple[tuple[Any, int, bytes], bool]) -> Entry:
         entry, begins = row
         if begins:
             self._blocks.append([])
         self._blocks[-1].append((*entry, 0))
         self._length += 1
+        return self._blocks[-1][-1]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -17,33 +18,22 @@ if TYPE_CHECKING:
 __all__ = ["WaitQueue", "Waiter"]
 
 
+@dataclass(slots=True, eq=False)
 class Waiter:
     """One parked call, identified by (session, call slot, number). It is in exactly one queue until it is answered."""
 
-    __slots__ = ("call_slot", "number", "operation", "owner", "payload", "queue", "session", "since", "thread")
-
-    def __init__(
-        self,
-        owner: Replicated,
-        operation: Operation,
-        session: int,
-        call_slot: int,
-        number: int,
-        thread: int,
-        payload: Any,
-    ) -> None:
-        self.owner = owner
-        """The object that was called. A Condition's waiter is in its lock's queue for a while."""
-        self.operation = operation
-        self.session = session
-        self.call_slot = call_slot
-        self.number = number
-        self.thread = thread
-        self.payload = payload
-        """What the owner must remember of the call: plain values, changed by `amend` only."""
-        self.queue: WaitQueue | None = None
-        self.since = 0
-        """The slot in which it parked; 0 if it was loaded from a snapshot, which omits this. For display only."""
+    owner: Replicated
+    """The object that was called. A Condition's waiter is in its lock's queue for a while."""
+    operation: Operation
+    session: int
+    call_slot: int
+    number: int
+    thread: int
+    payload: Any
+    """What the owner must remember of the call: plain values, changed by `amend` only."""
+    queue: WaitQueue | None = None
+    since: int = 0
+    """The slot in which it parked; 0 if it was loaded from a snapshot, which omits this. For display only."""
 
     def answer(self, value: Any) -> None:
         """The call returns `value`. The waiter must have left its queue."""

@@ -191,7 +191,7 @@ class Users(Chaos):
             return
         self._since.append(entry)
         self._chunks.append(self._writer.step(self.random.choice([1, 100, 1_000])))
-        if self._writer.done:
+        if not self._chunks[-1]:
             self._writer = None
             restored = Machine.restore(self._chunks)
             for later in self._since:

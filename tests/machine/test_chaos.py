@@ -86,8 +86,7 @@ def test_a_snapshot_written_in_slices_is_of_its_slot(seed: int) -> None:
         at_once = machine.dump()
         writer = machine.snapshot()
         chunks: list[bytes] = []
-        while not writer.done:
-            chunk = writer.step(chance.choice([1, 30, 300]))
+        while chunk := writer.step(chance.choice([1, 30, 300])):
             chunks.append(chunk)
             for entry in entries[position : position + chance.choice([0, 1, 3])]:
                 machine.apply(entry)
