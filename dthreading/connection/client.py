@@ -484,8 +484,8 @@ class Client:
             if timeout is not None:
                 call.parked_at = now = self._clock()
                 deadline = Deadline(timeout, self.settings.patience, now)
-            if not self._wait(call, deadline):
-                self._verdict(call, deadline)
+            if not self._wait(call, deadline) and not self._verdict(call, deadline):
+                return _TIMED_OUT
             session = call.session
             if call.status == Status.OK and not call.lost and session is not None:
                 answer = Answer(call.value, session.id)
@@ -501,7 +501,9 @@ class Client:
             else:
                 self._service.abandon(call)
             raise
-        if failure is None or type(failure) is DThreadingError:  # `call` would retry it in a new session
+        if failure is None:
+            return _TIMED_OUT
+        if type(failure) is DThreadingError:  # `call` would retry it in a new session
             failure = GroupUnreachable(f"{call}: its session has ended")
         raise failure
 

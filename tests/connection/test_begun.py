@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from collections.abc import Callable
 
 import pytest
 from client_fake import Fake
@@ -107,6 +108,18 @@ def test_another_thread_may_go_on_with_a_call(fake: Fake, client: Client) -> Non
     assert not client.is_parked(first) or first.parked_at
     answer = client.end(first, kept=noted.append)
     assert noted == [answer]
+
+
+def test_a_begun_call_times_out_like_any_other_when_the_group_is_silent(
+    fake: Fake, make_client: Callable[..., Client]
+) -> None:
+    """An `Event.wait(timeout)` that has moved into the group must return False after `patience`, and not raise."""
+    client = make_client(fake, patience=0.05)
+    client.call(target(), "acquire", (False, 1), ACQUIRE)
+    call = client.begin(target(), "acquire", (True, 2), ACQUIRE)
+    assert client.is_parked(call)
+    fake.silent = True
+    assert client.end(call, 0.01) == Answer(False, 0)
 
 
 def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Client) -> None:
