@@ -7,7 +7,6 @@ dialed or in use. A dropped one that another thread still reads or writes is clo
 
 from __future__ import annotations
 
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from dthreading.connection import deadlock_reports
@@ -56,6 +55,9 @@ ATTEMPT_S_FAR: Final = 10.0
 
 CLOSE_ANYWAY_S: Final = 60.0
 """After this, a dropped connection is closed even if a stuck thread still uses it."""
+
+REJECTIONS: Final = LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup
+"""The errors of a replica that was reached, and will not serve this client."""
 
 
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
@@ -112,7 +114,8 @@ class Dialer:
         self._check_peer_at = NEVER
         """When to check whether the peer's machine is alive."""
         self._attempt_s = self._attempt_s_near = max(ATTEMPT_S_MIN, min(lease / 6, ATTEMPT_S_MAX))
-        self._unclosed: deque[tuple[float, Link]] = deque()
+        self._unclosed: list[tuple[float, Link]] = []
+        """Dropped links that another thread still used, each with the time when it is closed anyway."""
 
     @property
     def current(self) -> Link | None:
@@ -136,7 +139,8 @@ class Dialer:
         link = self.current
         if link is not None:
             self._check_link(link, session, now)
-        self._close_dropped(now)
+        if self._unclosed:
+            self._unclosed = [(at, dropped) for at, dropped in self._unclosed if not dropped.close(at_once=now >= at)]
         if self.current is None and session is not None and not session.over and now >= self._finder.dial_at():
             self._dial(session, now)
         self._check_peer_at = NEVER
@@ -181,32 +185,19 @@ class Dialer:
         now = clock()
         if link is self._dialing and link.welcome is not None and self._announced is None:
             self._on_welcome(link, session, now)
-        answers = link is self.link
+        only_replies = link is self.link
         try:
             for message in messages:
                 if type(message) is wire.Reply and session is not None:
                     session.step(message, now)
                 else:
-                    answers = False
+                    only_replies = False
                     self._step(link, session, message, now)
         except ProtocolError as error:
             self._refused(link, session, error)
         if link is self._dialing and session is not None and session.ready and link.broken is None:
-            self._finder.succeeded()
-            self.trouble = None
-            self._logged.clear()
-            self._sessions.add(session.id)
-            self._dialing = None
-            if link.watched:
-                took_s = now - self._give_up_at + self._attempt_s
-                self._attempt_s = max(self._attempt_s_near, min(2 * took_s, ATTEMPT_S_FAR))
-            # A session that arrives in jeopardy gets time for a keepalive.
-            self._give_up_at = now + self._attempt_s
-            # From here on any thread may write to it.
-            self.link = link
-            if not self.cluster and link.welcome is not None:
-                self.cluster = link.welcome.cluster
-        return answers and link.broken is None and not link.unsent and session is not None and not session.over
+            self._accepted(link, session, now)
+        return only_replies and link.broken is None and not link.unsent and session is not None and not session.over
 
     def flush(self, clock: Callable[[], float]) -> None:
         """Writes the outbox. If another thread is writing, watches that it does not get stuck."""
@@ -231,7 +222,7 @@ class Dialer:
         self.link = self._dialing = self._blocked_write = None
         if session is not None:
             session.disconnected()
-        if failed and not isinstance(self.trouble, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup):
+        if failed and not isinstance(self.trouble, REJECTIONS):
             self.trouble = GroupUnreachable(why)
         if not link.close():
             self._unclosed.append((now + CLOSE_ANYWAY_S, link))
@@ -358,6 +349,23 @@ class Dialer:
             session.connected(link.outbox, self._new_nonce(), now)
             link.flush()
 
+    def _accepted(self, link: Link, session: ClientSession, now: float) -> None:
+        """The group has accepted the session: the link that was being dialed is now the one in use."""
+        self._finder.succeeded()
+        self.trouble = None
+        self._logged.clear()
+        self._sessions.add(session.id)
+        self._dialing = None
+        if link.watched:
+            took_s = now - self._give_up_at + self._attempt_s
+            self._attempt_s = max(self._attempt_s_near, min(2 * took_s, ATTEMPT_S_FAR))
+        # A session that arrives in jeopardy gets time for a keepalive.
+        self._give_up_at = now + self._attempt_s
+        # From here on any thread may write to it.
+        self.link = link
+        if not self.cluster and link.welcome is not None:
+            self.cluster = link.welcome.cluster
+
     def _follow(self, cluster: str, session: ClientSession | None, now: float) -> None:
         """Switches to a group restored from ours. It may lack acknowledged calls, so the session ends."""
         logger.warning("the group %s was restored as %s, with which this process goes on", self.cluster, cluster)
@@ -371,8 +379,8 @@ class Dialer:
         if isinstance(error, Relayed) and not link.encrypted:
             self._finder.encrypt()
             return
-        answers = session is self._announced and isinstance(error, NotAllowed | WrongGroup)
-        if session is not None and answers and session.opening.refused():
+        is_about_session = session is self._announced and isinstance(error, NotAllowed | WrongGroup)
+        if session is not None and is_about_session and session.opening.refused():
             return
         line = str(error) if link.name in str(error) else f"{link.name}: {error}"
         if line not in self._logged:  # the attempt repeats until the cause is fixed
@@ -385,7 +393,7 @@ class Dialer:
     def _note_error(self, session: ClientSession | None, error: DThreadingError) -> None:
         """Records the error. If retrying is pointless, fails the calls that wait for a session to open."""
         self.trouble = error
-        if isinstance(error, LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup | ProtocolError):
+        if isinstance(error, REJECTIONS | ProtocolError):
             hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
             if hopeless and session is not None:
                 session.refuse(error)
@@ -397,9 +405,3 @@ class Dialer:
         if isinstance(error, NotAuthenticated):
             return bool(self.cluster) or self._route.was_away(self._finder.name)
         return isinstance(error, ProtocolError) or (isinstance(error, WrongGroup) and bool(self.cluster))
-
-    def _close_dropped(self, now: float) -> None:
-        for _ in range(len(self._unclosed)):
-            until, link = self._unclosed.popleft()
-            if not link.close(at_once=now >= until):
-                self._unclosed.append((until, link))

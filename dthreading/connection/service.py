@@ -159,7 +159,7 @@ class Service:
         """Undoes a call whose caller has stopped waiting."""
         call.abandoned = True
         if call.session is not None:
-            # At once, before the caller's next call borrows this very call slot.
+            # In this thread, before the caller's next call can borrow the same call slot.
             call.session.reclaim(call)
         self._request(self._abandon, call)
 
@@ -212,9 +212,7 @@ class Service:
     # --- which thread serves ---
 
     def start(self) -> None:
-        """Starts the thread unless it is running. An interrupt or two callers may start two: the second exits
-        at once.
-        """
+        """Starts the thread unless it runs. An interrupt or two callers may start two: the second exits at once."""
         if self.started or not self.threaded:
             return
         check_threads()
@@ -463,9 +461,7 @@ class Service:
     # --- shutdown ---
 
     def confirm(self) -> None:
-        """Waits, for a lease at most, until calls that were answered early are in the log: after exit nobody resends
-        them.
-        """
+        """Waits, a lease at most, until calls that were answered early are in the log: nobody else can resend them."""
         session = self.session
         if session is None or self.closing:
             return

@@ -28,7 +28,7 @@ __all__ = [
     "is_valid",
     "refused_handle",
     "resend_frames",
-]  # fmt: skip
+]
 
 CALL_TAG: Final = 15
 _ATTACH_TAG: Final = 13
