@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from replicas import cli
 from replicas.daemon.disk.new_group import FENCE_LEAP
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import Storage
@@ -154,6 +156,22 @@ def test_a_group_that_can_still_have_a_majority_is_not_given_up(three: Cluster, 
     second.start(wait=False)
     third.start(wait=False)
     three.leader()
+
+
+def test_members_whose_names_are_gone_count_as_lost(
+    three: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """When hosts are lost for good, their DNS records often go with them."""
+
+    def unknown(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    monkeypatch.setattr(socket.socket, "connect_ex", unknown)  # which resolves names by itself
+    survivor, new = three.nodes[0], tmp_path / "new"
+    words = ["--recover-unsafe", str(survivor.data), "--listen", survivor.address, "--data-dir", str(new), "--yes"]
+    assert cli.main(words) == 0
+    assert f"{new} holds a new group of one" in capsys.readouterr().out
 
 
 def test_a_group_that_lives_is_not_ended_by_one_that_was_made_of_it(three: Cluster, tmp_path: Path) -> None:

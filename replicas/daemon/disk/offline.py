@@ -197,10 +197,16 @@ def _say(line: str) -> None:
 
 def _is_listening(address: str) -> bool:
     there = Address.parse(address)
-    family = socket.AF_UNIX if there.path else socket.AF_INET6 if ":" in there.host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as connection:
-        connection.settimeout(ANSWER_S)
-        return connection.connect_ex(there.path or (there.host, there.port)) == 0
+    try:
+        if there.path:
+            with socket.socket(socket.AF_UNIX) as connection:
+                connection.settimeout(ANSWER_S)
+                connection.connect(there.path)
+        else:
+            socket.create_connection((there.host, there.port), ANSWER_S).close()
+    except OSError:  # also a name that no longer resolves
+        return False
+    return True
 
 
 def _check_lost(found: _Contents) -> None:
