@@ -253,6 +253,24 @@ def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.Mon
     run(story)
 
 
+def test_a_name_that_does_not_resolve_is_logged_in_the_resolver_s_words(caplog: pytest.LogCaptureFixture) -> None:
+    """Its error numbers are not those of `errno`."""
+
+    async def unknown(*arguments: object, **more: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    async def story() -> None:
+        first = FakeReplica(1)
+        first.loop.getaddrinfo = unknown
+        first.luck = lambda: first.changed.set() or 0.0
+        first.peers.link({2: Address("gone.invalid", 7450)})
+        await first.until(lambda: caplog.messages)
+        first.close()
+
+    run(story)
+    assert caplog.messages == ["no link to replica 2 at gone.invalid:7450: Name or service not known"]
+
+
 def test_a_link_that_is_begun_anew_while_it_is_dialed_waits_for_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     """What was hung up before it was connected says nothing on the connection, so nobody must wait for it to."""
     monkeypatch.setattr(peers, "HANDSHAKE_S", 3600.0)

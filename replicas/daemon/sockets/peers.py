@@ -29,6 +29,7 @@ from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
+from replicas.daemon.sockets.streams import failure_text
 from replicas.daemon.sockets.tls_streams import binding, dial
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot
@@ -355,7 +356,7 @@ class _Dialer:
         try:
             await dial(self._loop, self.address, link, identity, relayed=self.relayed)
         except OSError as error:
-            self.ended(link, os.strerror(error.errno) if error.errno else str(error) or "no answer")
+            self.ended(link, failure_text(error))
 
 
 class _Dialed(Connection):

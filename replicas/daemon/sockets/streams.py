@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import os
 import select
 import socket
 from asyncio import BufferedProtocol
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from replicas.daemon.loop import Loop
 
-__all__ = ["Server", "Stream", "connect"]
+__all__ = ["Server", "Stream", "connect", "failure_text"]
 
 ACCEPT_PAUSE_S: Final = 1.0
 """How long accepting pauses when the machine is out of descriptors or memory."""
@@ -72,6 +73,12 @@ async def _connect(loop: Loop, family: int, place: Any, protocol: BufferedProtoc
         made.close()
         raise
     return Stream(loop, made, protocol)
+
+
+def failure_text(error: OSError) -> str:
+    """Why `connect` has failed, without the address that asyncio adds."""
+    number = error.errno or 0  # negative: an error of the resolver
+    return os.strerror(number) if number > 0 else error.strerror or str(error) or "no answer"
 
 
 class Server:

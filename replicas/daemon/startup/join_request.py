@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
@@ -25,6 +24,7 @@ from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.admin_client import AdminConnection
 from replicas.daemon.sockets.connections import Outgoing
+from replicas.daemon.sockets.streams import failure_text
 from replicas.daemon.sockets.tls_streams import dial
 from replicas.replica.admission import Admission
 
@@ -143,11 +143,9 @@ class JoinRequest:
                     if not self._replica:
                         self._host.fail(ExitCode.REFUSED, self.hindrance)
                     return
-            except (OSError, TimeoutError) as error:
-                number = error.errno or 0  # negative: an error of the resolver
-                why = os.strerror(number) if number > 0 else error.strerror or str(error) or "no answer"
+            except OSError as error:
                 what = "is the address right, and does that replica run?"
-                self._note_hindrance(server, f"cannot join by way of {server} ({why}): {what}")
+                self._note_hindrance(server, f"cannot join by way of {server} ({failure_text(error)}): {what}")
             except _NotAdmitted as trouble:
                 self._note_hindrance(server, str(trouble))
             else:
