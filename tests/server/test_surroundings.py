@@ -293,8 +293,8 @@ def test_a_log_says_how_much_is_missing() -> None:
 def test_a_terminal_that_nobody_reads_stops_nobody() -> None:
     """It says that there is room as long as there is any, takes what fits of a line, and blocks for the rest."""
     master, terminal = os.openpty()
+    writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
     try:
-        writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
 
         def fill() -> None:
             while writer.write(line):
@@ -307,6 +307,7 @@ def test_a_terminal_that_nobody_reads_stops_nobody() -> None:
         until(lambda: os.read(master, 65536) and writer.write("read again\n"))
     finally:
         os.close(master)
+        until(lambda: not writer._waiting)  # or its thread would write the rest to the next owner of that descriptor
         os.close(terminal)
 
 
