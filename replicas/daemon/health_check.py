@@ -33,7 +33,7 @@ QUIET_ELECTIONS: Final = 5
 """Without a leader a live member is heard several times within this many election timeouts, since all ask for votes."""
 
 RECENT_S: Final = 3600.0
-"""How long events and uses of force are reported: whoever notices their effects looks within the hour."""
+"""How long events and uses of force are reported: an operator who notices their effects looks within the hour."""
 
 EVENTS_MAX: Final = 50
 """Events kept of each kind, so that a thousand lost sessions do not hide the election before them."""
@@ -163,7 +163,7 @@ class HealthCheck:
         }
 
     def silent(self) -> dict[int, str]:
-        """The members that this one does not hear, and their addresses."""
+        """The members that this replica gets no messages from, and their addresses."""
         core, peers = self._daemon.core, self._daemon.peers
         if core is None or core.paxos.role is Role.LEARNER or not core.paxos.has_peers:
             return {}

@@ -46,7 +46,7 @@ class StackRequests:
         self._asked: dict[int, _Request] = {}
 
     def ask(self, operator: int, query: Query, program: int | None) -> None:
-        """`program` is the connection of the session that the query names; None if it is not connected to this replica.
+        """`program` is the connection of the session that the query names; None if that is not connected here.
 
         Raises:
             ProtocolError: it names no threads.

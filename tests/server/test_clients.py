@@ -59,7 +59,7 @@ class FakeHost:
     def now_s(self) -> float:
         return self.clock_s
 
-    def came(self) -> None:
+    def stranger_came(self) -> None:
         pass
 
     def welcome(self) -> Welcome:

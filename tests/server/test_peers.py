@@ -84,7 +84,7 @@ class FakeReplica:
     def now_s(self) -> float:
         return 0.0
 
-    def came(self) -> None:
+    def stranger_came(self) -> None:
         pass
 
     def welcome(self) -> Welcome:

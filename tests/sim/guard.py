@@ -115,7 +115,7 @@ class Guard:
 
         program.kernel.at(int(delay_s * 1e6 / program.host.rate), program.host.do, act)
 
-    def came(self) -> None:
+    def stranger_came(self) -> None:
         """Strangers are given as long as they like: who is cut off here is gone anyway."""
 
     def open(self, connection: int, binding: Any, say: Callable[[bytes], None]) -> None:

@@ -34,7 +34,10 @@ class Door:
         self.complaints: list[tuple[int, str]] = []
         self.heard: list[Any] = []
         host: Any = SimpleNamespace(
-            now_s=lambda: 0.0, came=lambda: None, welcome=lambda: Welcome("c", 1, "", ()), client_gone=lambda _: None
+            now_s=lambda: 0.0,
+            stranger_came=lambda: None,
+            welcome=lambda: Welcome("c", 1, "", ()),
+            client_gone=lambda _: None,
         )
         limiter: Any = SimpleNamespace(warn=lambda _, why, level=logging.WARNING: self.complaints.append((level, why)))
         self.outgoing = Outgoing(lambda _: None)

@@ -86,7 +86,7 @@ class _House:
     def now_s(self) -> float:
         return self.clock_s
 
-    def came(self) -> None:
+    def stranger_came(self) -> None:
         pass
 
     def welcome(self) -> wire.Welcome:

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon of a replica whose log is in a database: sends `DatabaseLog`'s requests there, and steps the
-answers in.
-"""
+"""The daemon of a replica whose log is in a database: carries out the requests of `DatabaseLog`."""
 
 from __future__ import annotations
 
@@ -52,7 +50,7 @@ class DatabaseDaemon(Daemon):
         super().__init__(options, storage, credentials, loop)
         address, snapshot = str(options.address), storage.snapshot
         assert snapshot is not None
-        self._database_log = DatabaseLog(
+        self._database = DatabaseLog(
             replica=self.replica,
             address=address,
             slot=snapshot.slot,
@@ -82,7 +80,7 @@ class DatabaseDaemon(Daemon):
 
     def _consensus(self, admission: Admission) -> DatabaseLog:
         del admission
-        return self._database_log
+        return self._database
 
     def start(self) -> None:
         super().start()
@@ -100,7 +98,7 @@ class DatabaseDaemon(Daemon):
     async def hand_over(self) -> None:
         await super().hand_over()
         deadline_s = self.loop.time() + HAND_OVER_S
-        while self._database_log.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
+        while self._database.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - as the one above
             await asyncio.sleep(HAND_OVER_POLL_S)
 
     def close(self) -> None:
@@ -111,7 +109,7 @@ class DatabaseDaemon(Daemon):
 
     def _turn(self) -> None:
         super()._turn()
-        consensus = self._database_log
+        consensus = self._database
         if self._halted or self.core is None:
             return
         if consensus.verdict and consensus.is_damaged:
@@ -136,13 +134,13 @@ class DatabaseDaemon(Daemon):
             self.snapshots.run_then(lambda: self._run_task(task), lambda done: self._task_done(task, done, gives_back))
 
     def _ask(self) -> None:
-        question, self._database_log.question = self._database_log.question, None
+        question, self._database.question = self._database.question, None
         if question is not None:
             self._appends = type(question) is Append
             self._link.ask(question)
 
     def _answered(self, answer: Answer) -> None:
-        core, consensus = self.woken(), self._database_log
+        core, consensus = self.woken(), self._database
         if core is None:
             return
         consensus.heard(answer)
@@ -156,9 +154,7 @@ class DatabaseDaemon(Daemon):
             self._found = answer
             for member, version in answer.servers:
                 core.upgrading.knows(member.id, version)
-        if self._trouble and (
-            consensus.ready or consensus.follows
-        ):  # reads alone prove nothing: commits may still hang
+        if self._trouble and (consensus.ready or consensus.follows):  # reads prove nothing: commits may still hang
             self._trouble = ""
         self._ask()
         core.check_leader()
@@ -171,8 +167,8 @@ class DatabaseDaemon(Daemon):
 
     def _note_secret(self) -> None:
         """Records the secret's name in the database when it changes, and in each term: a failover may have lost it."""
-        noted = self._database_log.ballot.round, "".join(_secret_names(self.credentials)[:1])
-        if not self._database_log.ready or noted == self._noted:
+        noted = self._database.ballot.round, "".join(_secret_names(self.credentials)[:1])
+        if not self._database.ready or noted == self._noted:
             return
 
         def note() -> bool:
@@ -228,4 +224,4 @@ class DatabaseDaemon(Daemon):
             case (header, machine) if machine is not None:
                 log.info("loaded the snapshot of slot %d from the database", header.slot)
                 self.snapshot_installed(header, machine)
-        self._database_log.finished()
+        self._database.finished()

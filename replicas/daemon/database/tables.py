@@ -82,7 +82,7 @@ SETTINGS: Final = {
     "statement_timeout": "0",
     # But a backend that waits for a lock would not see that we have given up: each try would leave one behind.
     "lock_timeout": f"{SILENCE_S // 2}s",
-    # Each server reads several times a second: one that stands still, or whose host is gone, is no member for long.
+    # Each server reads several times a second: one that stalls, or whose host is gone, soon stops being a member.
     "idle_session_timeout": "30s",
     # The log's statements have one good plan, which must not depend on how short the log was when it was made.
     "enable_seqscan": "off",
@@ -310,7 +310,7 @@ class Tables:
             FROM dthreading_server ON CONFLICT DO NOTHING RETURNING id"""
         with self._connect() as connection:
             while not (row := _row(connection, statement, self._process, address, MACHINE_VERSION)):
-                pass  # another one has come at the same moment
+                pass  # another server has taken that id at the same moment
             connection.execute(f"DELETE FROM dthreading_server s WHERE id < %s AND NOT EXISTS ({_CONNECTED})", row)
             return int(row[0])
 

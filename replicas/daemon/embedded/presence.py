@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the programs of the embedded group that ended while no replica ran: each locks a file for as
-long as it runs.
-"""
+"""Finds the programs of the embedded group that ended while no replica ran: each locks a file while it runs."""
 
 from __future__ import annotations
 

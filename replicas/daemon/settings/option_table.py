@@ -61,7 +61,7 @@ class Option:
     name: str
     kind: Kind
     takes: str
-    """What stands for its value in the help; "" for a flag. FILE and DIR are paths."""
+    """The metavar in the help; "" for a flag. FILE and DIR are paths."""
     help: str
     in_file: bool = True
     """Whether the file knows it, by the same name."""

@@ -84,7 +84,7 @@ class Options:
     names_file: Path
     """The file that gives the rights of each certificate's owner."""
     secret_file: Path | None
-    """None: the one that clients of this user look for as well."""
+    """None: the default path, which this user's clients read too."""
     refuse_old: bool
     """Whether the handshake of version 0.1.0 is refused."""
     embedded: bool
