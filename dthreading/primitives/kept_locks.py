@@ -297,7 +297,7 @@ class Keepable(WithBlock, Proxy):
         raise NotImplementedError
 
     def _for_log(self) -> object:
-        return self._proxy_target
+        return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
 
     def _join(self, kept: Kept) -> bool:
         """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy

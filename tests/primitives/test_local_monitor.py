@@ -60,6 +60,21 @@ def test_a_bounded_semaphore_knows_its_initial_value_while_it_is_local():
     assert is_local(semaphore)
 
 
+def test_a_failed_release_of_a_local_semaphore_does_not_hide_the_error_of_the_body(caplog):
+    """It is logged, though the semaphore has no target in the group yet."""
+    semaphore = dthreading.BoundedSemaphore()
+
+    def fail():
+        with semaphore:
+            semaphore.release()
+            raise KeyError
+
+    with pytest.raises(KeyError):
+        fail()
+    assert "was not released properly" in caplog.text
+    assert is_local(semaphore)
+
+
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
 def test_what_was_in_it_is_in_the_group_when_it_is_shared(make, late_group):
     """It reads the same before and after, and the same through its copy."""
