@@ -245,15 +245,6 @@ class Event(Proxy):
         return self._proxy_repr(state)
 
 
-def _refuses_no_parties() -> bool:
-    """Whether this Python's own Barrier refuses zero parties: later ones do."""
-    try:
-        _threading.Barrier(0)
-    except ValueError:
-        return True
-    return False
-
-
 class Barrier(Proxy):
     """`threading.Barrier` for all processes that use the group.
 
@@ -281,8 +272,8 @@ class Barrier(Proxy):
         *,
         name: str | None = None,
     ) -> None:
-        if parties < 1 and _refuses_no_parties():
-            raise ValueError("parties must be > 0")
+        if parties < 1:
+            _threading.Barrier(0)  # raises what the running version raises; older ones accept it
         self._action = action
         self._timeout = timeout
         self._proxy_init(name, as_count(parties))

@@ -47,6 +47,10 @@ def test_semaphores_judge_as_this_python_does(kind, use):
     assert outcome(use, getattr(dthreading, kind)()) == outcome(use, getattr(threading, kind)())
 
 
+def test_a_barrier_without_parties_is_judged_as_the_running_python_judges_it():
+    assert outcome(lambda: dthreading.Barrier(0).parties) == outcome(lambda: threading.Barrier(0).parties)
+
+
 def test_initial_value():
     assert outcome(dthreading.Semaphore, -1) == outcome(threading.Semaphore, -1)
     with pytest.raises(TypeError):
