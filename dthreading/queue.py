@@ -19,13 +19,12 @@ from dthreading.connection.notifier import logger
 from dthreading.errors import ShutDown
 from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of queues
 from dthreading.primitives import queue_items as _items
+from dthreading.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading.primitives.local_monitor import Moved, moved_to
 from dthreading.primitives.local_queues import LifoOrder, MonitoredQueue, SmallestFirst
 from dthreading.primitives.local_simple_queue import LineQueue
 from dthreading.primitives.permits_and_tasks import Taking
-from dthreading.primitives.positional_name import named_by_keyword
-from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import as_maxsize
+from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading.wire.values import encode_item, priority_of
 

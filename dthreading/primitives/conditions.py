@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.primitives import local
+from dthreading.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
 from dthreading.primitives.holds import Hold
 from dthreading.primitives.locks import Lock, Ownable, RLock
-from dthreading.primitives.positional_name import named_by_keyword
-from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import as_count
+from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import RELEASE, WAIT_CONDITION
 from dthreading.wire.messages import Lifetime
 

@@ -25,6 +25,7 @@ from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.connection.thread_ids import token_of
 from dthreading.errors import DThreadingError
+from dthreading.primitives.arguments import timeout_in_seconds
 from dthreading.primitives.conditions import Condition
 from dthreading.primitives.holds import Hold
 from dthreading.primitives.interpreter import Forwarded, exhaust, in_one_step
@@ -32,7 +33,6 @@ from dthreading.primitives.local import Local, has_warning, share, sharing
 from dthreading.primitives.local_locks import LocalLock, LocalOwnable, LocalRLock, is_local
 from dthreading.primitives.local_monitor import BUSY_S, attach
 from dthreading.primitives.locks import Lock, RLock
-from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import READ, RESTORE, TRY_ACQUIRE, WAIT_CONDITION
 from dthreading.wire.messages import Lifetime

@@ -19,8 +19,8 @@ from typing import Any, ClassVar, Final
 from dthreading.connection import runtime
 from dthreading.errors import ShutDown
 from dthreading.primitives import queue_items
+from dthreading.primitives.arguments import as_maxsize
 from dthreading.primitives.local_monitor import Monitor, Monitored, Moved, moved_to
-from dthreading.primitives.sizes import as_maxsize
 from dthreading.session.calls import CHANGE, PUT_NOWAIT
 from dthreading.wire.values import encode_item
 

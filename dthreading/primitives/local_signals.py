@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from dthreading.connection.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
+from dthreading.primitives.arguments import timeout_in_seconds
 from dthreading.primitives.local_monitor import Monitor, Monitored, Moved, Sleeper, moved_to
-from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
 from dthreading.session.calls import WAIT_BARRIER, WAIT_EVENT
 

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.primitives import queue_items
+from dthreading.primitives.arguments import timeout_in_seconds
 from dthreading.primitives.interpreter import in_one_step
 from dthreading.primitives.local import moving_twin, sharing
 from dthreading.primitives.local_monitor import Monitored, Moved, moved_to
-from dthreading.primitives.proxy import timeout_in_seconds
 from dthreading.session.calls import PUT_SIMPLE
 from dthreading.wire.values import encode_item
 

@@ -16,12 +16,12 @@ from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.primitives import naming
+from dthreading.primitives.arguments import FOR_EVER_S, misplaced_argument
 from dthreading.primitives.holds import Hold, Holds, generation, is_in_fork, is_inherited
 from dthreading.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock, Turn
 from dthreading.primitives.naming import name_given, private_site
-from dthreading.primitives.positional_name import not_taken
 from dthreading.primitives.process_records import record_of
-from dthreading.primitives.proxy import FOR_EVER_S, local_class_of
+from dthreading.primitives.proxy import local_class_of
 from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER
 from dthreading.wire.messages import Lifetime
@@ -65,7 +65,7 @@ class Ownable(Keepable):
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:
-            raise not_taken(self, misplaced[0])
+            raise misplaced_argument(self, misplaced[0])
         # The common cases of `_proxy_init`, inlined: programs make many locks.
         if name is not None:
             self._proxy_set_name(name_given(self, name, alone=type(self) in local_class_of), ())

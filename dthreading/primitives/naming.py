@@ -275,7 +275,7 @@ def mint(hint: str, unique: str = "") -> str:
 # --- where the constructor was called ------------------------------------------------------------------------------
 
 _CONSTRUCTING: Final = frozenset(
-    f"dthreading.{module}" for module in ("primitives.positional_name", *(kind.module for kind in KINDS.values()))
+    f"dthreading.{module}" for module in ("primitives.arguments", *(kind.module for kind in KINDS.values()))
 )
 """The modules whose functions stand between a constructor and its caller."""
 

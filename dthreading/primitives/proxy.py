@@ -27,25 +27,7 @@ if TYPE_CHECKING:
 
     from dthreading.session.calls import Answer, CallPolicy
 
-__all__ = ["Proxy", "private", "timeout_in_seconds"]
-
-FOR_EVER_S = 10.0 * 365 * 24 * 3600
-"""A longer timeout outlasts the process. It is treated as none, so that no timer overflows."""
-
-
-def timeout_in_seconds(timeout: float | None) -> float | None:
-    """Normalizes the stdlib's `timeout=None` argument: None for ever, otherwise at least 0.
-
-    Raises:
-        OverflowError: above TIMEOUT_MAX, as in `threading`.
-
-    """
-    if timeout is None:
-        return None
-    if timeout > runtime.TIMEOUT_MAX:
-        raise OverflowError("timeout value is too large")
-    return None if timeout > FOR_EVER_S else max(0.0, float(timeout))
-
+__all__ = ["Proxy", "private"]
 
 _PRIVATE: Final = Lifetime.PRIVATE
 

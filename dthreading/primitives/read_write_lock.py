@@ -13,10 +13,10 @@ from dthreading.connection import runtime
 from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
+from dthreading.primitives.arguments import misplaced_argument, timeout_in_seconds
 from dthreading.primitives.holds import is_in_fork
-from dthreading.primitives.positional_name import not_taken
 from dthreading.primitives.process_records import Record, outliving, record_of
-from dthreading.primitives.proxy import Proxy, timeout_in_seconds
+from dthreading.primitives.proxy import Proxy
 from dthreading.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
 
@@ -173,7 +173,7 @@ class ReadWriteLock(Proxy):
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:
-            raise not_taken(self, misplaced[0])
+            raise misplaced_argument(self, misplaced[0])
         self._proxy_init(name)
 
     @property

@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Never
 from dthreading.connection import runtime
 from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
+from dthreading.primitives.arguments import as_count, misplaced_argument, named_by_keyword, timeout_in_seconds
 from dthreading.primitives.holds import generation, is_in_fork
 from dthreading.primitives.kept_locks import Keepable, Kept, KeptSemaphore, Turn
 from dthreading.primitives.permits_and_tasks import PARENTS, Taking
-from dthreading.primitives.positional_name import named_by_keyword, not_taken
-from dthreading.primitives.proxy import Proxy, timeout_in_seconds
-from dthreading.primitives.sizes import as_count
+from dthreading.primitives.proxy import Proxy
 from dthreading.primitives.with_statement import INTERRUPTS_MAX
 from dthreading.session.calls import (
     ACQUIRE,
@@ -212,7 +211,7 @@ class Event(Proxy):
 
     def __init__(self, *misplaced: Never, name: str | None = None) -> None:
         if misplaced:
-            raise not_taken(self, misplaced[0])
+            raise misplaced_argument(self, misplaced[0])
         self._proxy_init(name)
 
     def is_set(self) -> bool:

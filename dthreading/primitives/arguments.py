@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Checks and converts users' arguments: timeouts, sizes and counts, and a name that is given without its keyword."""
+
+from __future__ import annotations
+
+import functools
+import math
+import operator
+from collections.abc import Callable
+from threading import TIMEOUT_MAX
+from typing import Any, Final, TypeVar
+
+__all__ = ["FOR_EVER_S", "as_count", "as_maxsize", "misplaced_argument", "named_by_keyword", "timeout_in_seconds"]
+
+FOR_EVER_S: Final = 10.0 * 365 * 24 * 3600
+"""A longer timeout outlasts the process. It is treated as none, so that no timer overflows."""
+
+
+def timeout_in_seconds(timeout: float | None) -> float | None:
+    """Normalizes the stdlib's `timeout=None` argument: None for ever, otherwise at least 0.
+
+    Raises:
+        OverflowError: above TIMEOUT_MAX, as in `threading`.
+
+    """
+    if timeout is None:
+        return None
+    if timeout > TIMEOUT_MAX:
+        raise OverflowError("timeout value is too large")
+    return None if timeout > FOR_EVER_S else max(0.0, float(timeout))
+
+
+# --- The group takes ints. The standard library also takes floats, such as `4 / 2`.
+
+UNLIMITED: Final = 1 << 53
+"""Stands for infinity in counts: never reached, and still exact as a float."""
+
+
+def as_count(number: float) -> int:
+    """A number of things: 2.0 is 2, and infinity UNLIMITED.
+
+    Raises:
+        TypeError: it is not a whole number.
+
+    """
+    try:
+        return operator.index(number) + 0  # type: ignore[arg-type]  # True is 1
+    except TypeError:
+        if number == math.inf:
+            return UNLIMITED
+        if not _is_finite(number) or number != math.floor(number):
+            raise
+        return math.floor(number)
+
+
+def as_maxsize(maxsize: float) -> int:
+    """`maxsize` as an int, rounded up: 2.5 is 3. Infinity becomes 0, which means no limit.
+
+    Raises:
+        TypeError: it is no number.
+
+    """
+    try:
+        return operator.index(maxsize) + 0  # type: ignore[arg-type]
+    except TypeError:
+        if _is_finite(maxsize):
+            return math.ceil(maxsize)
+        if isinstance(maxsize, float):
+            return 0
+        raise
+
+
+def _is_finite(number: float) -> bool:
+    try:
+        return math.isfinite(number)
+    except (TypeError, ValueError):
+        return False
+
+
+# --- `Lock("orders")`. The standard library has another argument in that place, or none, so a name needs its keyword.
+
+Init = TypeVar("Init", bound=Callable[..., None])
+
+
+def named_by_keyword(init: Init) -> Init:
+    """Decorates an `__init__` that has `name=` and never takes a string as its first argument."""
+
+    @functools.wraps(init)
+    def __init__(self: object, *arguments: Any, **named: Any) -> None:  # noqa: N807 - `naming` looks for constructors
+        if arguments and isinstance(arguments[0], str):
+            raise TypeError(_advice(type(self).__name__, init, arguments[0]))
+        init(self, *arguments, **named)
+
+    return __init__  # type: ignore[return-value]  # it takes whatever `init` takes
+
+
+def misplaced_argument(instance: object, given: Any) -> TypeError:
+    """The error for a positional argument to a class that takes nothing but `name=`."""
+    cls = type(instance)
+    if isinstance(given, str):
+        return TypeError(_advice(cls.__name__, cls.__init__, given))
+    return TypeError(f"{cls.__name__}() takes no arguments but name=")
+
+
+def _advice(kind: str, init: Callable[..., None], given: str) -> str:
+    """The message that shows the right call."""
+    import inspect  # noqa: PLC0415 - slow to import, and needed only for this error
+
+    _, first, *others = inspect.signature(init).parameters.values()
+    if first.kind is first.VAR_POSITIONAL:
+        return f"{kind}({given!r}): to name it, write {kind}(name={given!r})"
+    takes = "" if first.kind is first.KEYWORD_ONLY else f"the first argument is its {first.name}; "
+    needed = "".join(f"{each.name}, " for each in (first, *others) if each.default is each.empty)
+    return f"{kind}({given!r}): {takes}to name it, write {kind}({needed}name={given!r})"
