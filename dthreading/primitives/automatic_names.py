@@ -20,24 +20,22 @@ from dthreading.primitives.bytecode import (
     store_after,
 )
 from dthreading.primitives.complaints import NameWarning
+from dthreading.primitives.interpreter import CO_OPTIMIZED
 from dthreading.wire.module_names import module_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-__all__ = ["another_class_called", "automatic_name", "is_never_named", "warn_of_private"]
+__all__ = ["automatic_name", "is_never_named", "warn_of_private"]
 
 MODES: Final = ("auto", "warn", "strict")
-
-_CO_OPTIMIZED: Final = 0x1
-"""As in `naming`."""
 
 
 def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
     """The module and attribute that name what the call at that offset makes; None when it makes a new one each time."""
     code = frame.f_code
-    if code.co_flags & _CO_OPTIMIZED:
+    if code.co_flags & CO_OPTIMIZED:
         return None
     module = module_name(frame.f_globals)
     scope = _class_scope(frame)
@@ -51,20 +49,13 @@ def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
     return module, f"{scope}{store.target}"
 
 
-def is_never_named(frame: FrameType) -> bool:
-    """Whether the bytecode alone shows that this call makes a private object, whatever module it runs in."""
+def is_never_named(frame: FrameType, instance: object) -> bool:
+    """Whether the call that makes `instance` always makes private objects, whatever module it runs in."""
     code, call = frame.f_code, frame.f_lasti
-    return bool(code.co_flags & _CO_OPTIMIZED) or store_after(code, call) is None or inside_loop(code, call)
-
-
-def another_class_called(frame: FrameType, instance: object) -> bool:
-    """Whether the frame called another class than that of `instance`, as `locks = list(map(Semaphore, sizes))` does.
-    Such a call may make many objects, which cannot share one name.
-    """
-    code = frame.f_code
-    if code.co_flags & _CO_OPTIMIZED:
-        return False
-    loaded = called_name(code, frame.f_lasti)
+    if code.co_flags & CO_OPTIMIZED or store_after(code, call) is None or inside_loop(code, call):
+        return True
+    # A call of another class, as in `locks = list(map(Semaphore, sizes))`, may make many, which cannot share one name.
+    loaded = called_name(code, call)
     if loaded is None:
         return False
     called = frame.f_locals.get(loaded, frame.f_globals.get(loaded, getattr(builtins, loaded, None)))
@@ -81,7 +72,7 @@ def _class_scope(frame: FrameType) -> str | None:
     outer = frame.f_back
     while outer is not None and outer.f_code.co_name.startswith("<generic parameters of"):
         outer = outer.f_back
-    if outer is None or outer.f_code.co_flags & _CO_OPTIMIZED:
+    if outer is None or outer.f_code.co_flags & CO_OPTIMIZED:
         return None  # a class made inside a function
     if inside_loop(outer.f_code, outer.f_lasti) or _class_scope(outer) is None:
         return None
@@ -104,7 +95,7 @@ def _warning(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Nam
     return NameWarning(message, frame.f_code.co_filename, frame.f_lineno, module, registry, call)
 
 
-def _consumed(frame: FrameType) -> bool:
+def _is_subexpression(frame: FrameType) -> bool:
     """Whether the object goes on into a larger expression, as in `Condition(Lock(), name="orders")`, which names it."""
     if attribute_store_after(frame.f_code, frame.f_lasti) is not None:
         return False
@@ -121,8 +112,10 @@ def _example_name(frame: FrameType, kind: str) -> str:
     return f"{module}.{owner.replace('__init__.', '')}{target or kind.lower()}"
 
 
-def warn_of_private(frame: FrameType, kind: str, of_table: Callable[[], str], *, repeated: bool) -> NameWarning | None:
-    """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `of_table` returns the advice
+def warn_of_private(
+    frame: FrameType, kind: str, table_advice: Callable[[], str], *, repeated: bool
+) -> NameWarning | None:
+    """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `table_advice` returns the advice
     for an object in a module's table, which every line that uses the table has to name alike.
 
     Returns:
@@ -134,9 +127,9 @@ def warn_of_private(frame: FrameType, kind: str, of_table: Callable[[], str], *,
         raise ValueError(f"{NAMING_VARIABLE} must be one of {', '.join(MODES)}, not {mode!r}")
     if mode == "auto":
         return None
-    advice = of_table()
+    advice = table_advice()
     warning = _warning(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)
-    if not advice and _consumed(frame):
+    if not advice and _is_subexpression(frame):
         return warning
     warning.issue()
     return None

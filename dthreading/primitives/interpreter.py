@@ -6,8 +6,12 @@ not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor betw
 `for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`
 or `exhaust`.
 
-Private objects also use the methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and
-`_at_fork_reinit`. Their constructors look into `os.environ._data`: see `config.is_naming_silent`.
+Also relied on, where they are used:
+
+- The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
+- The private attributes of the classes in `threading` and `asyncio`, from which a move reads their state.
+- `dict.update` and `deque.extend` consume an iterator atomically, also without the GIL (`note_once`).
+- `os.environ._data`, which constructors read for speed (`config.is_naming_silent`).
 """
 
 import operator
@@ -18,6 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 __all__ = [
+    "CO_OPTIMIZED",
     "NOBODY",
     "Decisions",
     "Exit",
@@ -28,6 +33,9 @@ __all__ = [
     "in_one_step",
     "wait_for_exits",
 ]
+
+CO_OPTIMIZED: Final = 0x1
+"""The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
 
 
 def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:

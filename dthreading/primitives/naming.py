@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from dthreading.config import NAMING_VARIABLE, Settings, is_naming_silent
 from dthreading.kinds import KINDS, Family, kinds_of
 from dthreading.primitives.complaints import NameWarning, PrivateNameWarning, warned_sites
+from dthreading.primitives.interpreter import CO_OPTIMIZED
 from dthreading.projects import Place, place_of, program
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -45,9 +46,6 @@ __all__ = [
 
 _PRIVATE_MARK: Final = "~"
 """Stands between the place where a private object was made, which is for people, and its unique part."""
-
-_CO_OPTIMIZED: Final = 0x1
-"""The bit of `code.co_flags` that functions have, and bodies of modules and classes do not."""
 
 
 class Name(NamedTuple):
@@ -82,30 +80,114 @@ class Name(NamedTuple):
         return namespace, f"{self.place.module}.{self.attribute}" if self.place.module else self.text, lifetime
 
 
-Site: TypeAlias = tuple[dict[str, Any], CodeType, int, str]
-"""The call that made a private object: globals, code and offset; and the seed from which `name_at` derives the same
-name on both sides of a fork, if there was one. A plain tuple, which is cheap to make.
-"""
+# --- given names -----------------------------------------------------------------------------------------------------
+
+_NAMED: Final = Lifetime.NAMED  # a member of an Enum is slow to look up
+_new_tuple: Final = tuple.__new__
+"""Makes a named tuple without the cost of its Python constructor."""
 
 
-def name_at(site: Site, number: int) -> Name:
-    """A name for a private object that was made at `site`; a new one each time, unless the site has a seed.
+def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
+    """The name that `name=` gives to `instance`, whose constructor is running.
 
     Args:
-        site: the call that made the object.
-        number: unique among the objects that existed at the fork.
+        instance: the object under construction.
+        given: the name.
+        depth: how many frames are between that constructor and this function.
+        alone: True if it is known that no subclass's constructor has called that one.
 
     """
-    module, code, call, seed = site
-    line = next((line for first, end, line in code.co_lines() if first <= call < end), None)
-    spot = _spot(module, line or code.co_firstlineno)
-    text = mint(spot, f"{seed}{number:x}" if seed else "")
-    return Name(text, Lifetime.PRIVATE, None, place_of(module, code.co_filename))
+    try:
+        frame: FrameType | None = sys._getframe(depth + 2)  # noqa: SLF001 - the only way to see who calls
+    except ValueError:  # no caller: the interpreter itself calls, in a new thread or at exit
+        frame = None
+    if not (alone or frame is None or frame.f_code.co_name != "__init__" or _makes_another(frame, instance)):
+        frame = _calling_frame(instance)
+    place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
+    if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
+        given = _checked(given)
+    return _new_tuple(Name, (given, _NAMED, None, place, ""))
 
+
+def _checked(name: object) -> str:
+    """`name`, if it is a valid one.
+
+    Raises:
+        TypeError: it is no string.
+        ValueError: it is empty, too long, or no text that can be encoded.
+
+    """
+    if not isinstance(name, str):
+        raise TypeError(f"name must be a str, not {type(name).__name__}")
+    try:
+        size = len(name.encode())
+    except UnicodeEncodeError:
+        raise ValueError(f"name {name!r} has lone surrogates, so it cannot be sent") from None
+    if not 0 < size <= NAME_BYTES_MAX:
+        raise ValueError(f"name must have 1 to {NAME_BYTES_MAX} bytes in UTF-8, not {size}")
+    return str.__str__(name)  # for a member of an Enum: its value, by which it compares
+
+
+# --- objects without a given name ------------------------------------------------------------------------------------
 
 _taken: set[str] = set()
 """The automatic names that this process has given out: the second evaluation of one place is another object."""
 
+
+def name_for(instance: object, kind: str) -> Name:
+    """The name of `instance`, whose constructor is running and was given none.
+
+    Args:
+        instance: the object under construction; `__init__` frames of its subclasses are passed over.
+        kind: what is being made, for the message.
+
+    """
+    frame = _calling_frame(instance)
+    if frame is None:
+        return private_name(kind)
+    place = place_of(frame.f_globals, frame.f_code.co_filename)
+    with loading():
+        from dthreading.primitives import automatic_names  # noqa: PLC0415 - brings `opcode`, and many name all their objects
+    # The module's last name is missing if this is a signal handler in the middle of that import.
+    if not hasattr(automatic_names, "warn_of_private"):
+        return private_name(kind, place)
+    named = None
+    if (id(frame.f_code), frame.f_lasti) not in _private_sites:
+        if automatic_names.is_never_named(frame, instance):
+            _note_private_site(frame, kind)
+        else:
+            named = automatic_names.automatic_name(frame, frame.f_lasti)
+    text = "" if named is None else ".".join(named)
+    if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
+        _taken.add(text)
+        return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
+    warning = automatic_names.warn_of_private(
+        frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
+    )
+    return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, warning, place)
+
+
+def private_name(hint: str, place: Place | None = None) -> Name:
+    """A new private name. `hint` tells people what it is."""
+    return Name(mint(hint), Lifetime.PRIVATE, None, place)
+
+
+def mint(hint: str, unique: str = "") -> str:
+    """A name that nobody else has. `hint` tells people where it was made."""
+    room = NAME_BYTES_MAX // 4  # so that a derived name (`<name>.lock`) and any encoding of the hint still fit
+    return f"{hint[-room:]}{_PRIVATE_MARK}{unique or os.urandom(16).hex()}"
+
+
+def _location(module: dict[str, Any], line: int) -> str:
+    return f"{module_name(module) or '?'}:{line}"
+
+
+# --- call sites that make private objects ----------------------------------------------------------------------------
+
+Site: TypeAlias = tuple[dict[str, Any], CodeType, int, str]
+"""The call that made a private object: globals, code and offset; and the seed from which `name_at` derives the same
+name on both sides of a fork, if there was one. A plain tuple, which is cheap to make.
+"""
 
 CHECKS_MAX: Final = 3
 """How many locks of one call site are checked by `lookalikes`. Few suffice: a module makes its own objects first."""
@@ -117,6 +199,7 @@ _private_sites: Final[dict[tuple[int, int], CodeType]] = {}
 """Call sites that are known to make private objects. Their code is kept alive, so that its id is not reused."""
 
 _checks: Final[dict[tuple[int, int], int]] = {}
+"""How often each of the other call sites was checked."""
 
 _LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
 
@@ -137,10 +220,25 @@ def private_site(depth: int, kind: str) -> Site | None:
     if not is_naming_silent() and site not in warned_sites and os.environ.get(NAMING_VARIABLE) != "auto":
         return None
     if site not in _private_sites:
-        if not code.co_flags & _CO_OPTIMIZED:
+        if not code.co_flags & CO_OPTIMIZED:
             return None
         _note_private_site(frame, kind)
     return frame.f_globals, code, call, ""
+
+
+def name_at(site: Site, number: int) -> Name:
+    """A name for a private object that was made at `site`; a new one each time, unless the site has a seed.
+
+    Args:
+        site: the call that made the object.
+        number: unique among the objects that existed at the fork.
+
+    """
+    module, code, call, seed = site
+    line = next((line for first, end, line in code.co_lines() if first <= call < end), None)
+    location = _location(module, line or code.co_firstlineno)
+    text = mint(location, f"{seed}{number:x}" if seed else "")
+    return Name(text, Lifetime.PRIVATE, None, place_of(module, code.co_filename))
 
 
 def _note_private_site(frame: FrameType, kind: str) -> None:
@@ -182,96 +280,6 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_sites)
 
 
-def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
-    """The name that `name=` gives to `instance`, whose constructor is running.
-
-    Args:
-        instance: the object under construction.
-        given: the name.
-        depth: how many frames are between that constructor and this function.
-        alone: True if it is known that no subclass's constructor has called that one.
-
-    """
-    try:
-        frame: FrameType | None = sys._getframe(depth + 2)  # noqa: SLF001 - the only way to see who calls
-    except ValueError:  # no caller: the interpreter itself calls, in a new thread or at exit
-        frame = None
-    if not (alone or frame is None or frame.f_code.co_name != "__init__" or _makes_another(frame, instance)):
-        frame = _calling_frame(instance)
-    place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
-    if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
-        given = _checked(given)
-    return _new_tuple(Name, (given, _NAMED, None, place, ""))
-
-
-_NAMED: Final = Lifetime.NAMED
-_new_tuple: Final = tuple.__new__
-"""Makes a named tuple without the cost of its Python constructor."""
-
-
-def name_for(instance: object, kind: str) -> Name:
-    """The name of `instance`, whose constructor is running and was given none.
-
-    Args:
-        instance: the object under construction; `__init__` frames of its subclasses are passed over.
-        kind: what is being made, for the message.
-
-    """
-    frame = _calling_frame(instance)
-    if frame is None:
-        return private_name(kind)
-    place = place_of(frame.f_globals, frame.f_code.co_filename)
-    with loading():
-        from dthreading.primitives import automatic_names  # noqa: PLC0415 - brings `opcode`, and many name all their objects
-    # The module's last name is missing if this is a signal handler in the middle of that import.
-    if not hasattr(automatic_names, "warn_of_private"):
-        return private_name(kind, place)
-    named = None
-    if (id(frame.f_code), frame.f_lasti) not in _private_sites:
-        if automatic_names.is_never_named(frame) or automatic_names.another_class_called(frame, instance):
-            _note_private_site(frame, kind)
-        else:
-            named = automatic_names.automatic_name(frame, frame.f_lasti)
-    text = "" if named is None else ".".join(named)
-    if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
-        _taken.add(text)
-        return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
-    warning = automatic_names.warn_of_private(
-        frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
-    )
-    return Name(mint(_spot(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, warning, place)
-
-
-def _checked(name: object) -> str:
-    """`name`, if it is a valid one.
-
-    Raises:
-        TypeError: it is no string.
-        ValueError: it is empty, too long, or no text that can be encoded.
-
-    """
-    if not isinstance(name, str):
-        raise TypeError(f"name must be a str, not {type(name).__name__}")
-    try:
-        size = len(name.encode())
-    except UnicodeEncodeError:
-        raise ValueError(f"name {name!r} has lone surrogates, so it cannot be sent") from None
-    if not 0 < size <= NAME_BYTES_MAX:
-        raise ValueError(f"name must have 1 to {NAME_BYTES_MAX} bytes in UTF-8, not {size}")
-    return str.__str__(name)  # for a member of an Enum: its value, by which it compares
-
-
-def private_name(hint: str, place: Place | None = None) -> Name:
-    """A new private name. `hint` tells people what it is."""
-    return Name(mint(hint), Lifetime.PRIVATE, None, place)
-
-
-def mint(hint: str, unique: str = "") -> str:
-    """A name that nobody else has. `hint` tells people where it was made."""
-    room = NAME_BYTES_MAX // 4  # so that a derived name (`<name>.lock`) and any encoding of the hint still fit
-    return f"{hint[-room:]}{_PRIVATE_MARK}{unique or os.urandom(16).hex()}"
-
-
 # --- where the constructor was called ------------------------------------------------------------------------------
 
 _CONSTRUCTING: Final = frozenset(
@@ -304,7 +312,3 @@ def _makes_another(frame: FrameType, instance: object) -> bool:
     """
     constructor = getattr(type(instance).__init__, "__globals__", {})
     return frame.f_globals.get("__name__") not in _CONSTRUCTING and constructor.get("__name__") in _CONSTRUCTING
-
-
-def _spot(module: dict[str, Any], line: int) -> str:
-    return f"{module_name(module) or '?'}:{line}"

@@ -2,7 +2,9 @@
 """What private objects rely on in CPython. `make compat` runs this on every interpreter."""
 
 import _thread
+import collections
 import contextlib
+import inspect
 import operator
 import os
 import signal
@@ -12,6 +14,7 @@ import time
 import pytest
 
 from dthreading.primitives.interpreter import (
+    CO_OPTIMIZED,
     NOBODY,
     Decisions,
     Exit,
@@ -141,6 +144,25 @@ def test_all_threads_hear_of_one_decision(background):
     threads = [background(lambda own: [value.decide("whose", own) for value in values], number) for number in range(3)]
     first, *others = [thread.result() for thread in threads]
     assert others == [first, first]
+
+
+@pytest.mark.usefixtures("_hasty")
+def test_threads_that_extend_a_deque_from_one_iterator_add_each_item_once(background):
+    pairs = [(collections.deque(), iter(list(range(20)))) for _ in range(5000)]
+    for thread in [background(lambda: [into.extend(items) for into, items in pairs]) for _ in range(3)]:
+        thread.result()
+    assert all(list(into) == list(range(20)) for into, _ in pairs)
+
+
+def test_no_interrupt_comes_while_a_dictionary_is_updated(interrupt):
+    made = {}
+    with pytest.raises(KeyboardInterrupt):
+        made.update(enumerate(map(operator.call, (interrupt, int))))
+    assert made == {0: None, 1: 0}
+
+
+def test_the_flag_of_functions_is_the_interpreters():
+    assert CO_OPTIMIZED == inspect.CO_OPTIMIZED
 
 
 def test_an_rlock_has_what_threading_uses_of_it(background):
