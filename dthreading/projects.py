@@ -43,7 +43,7 @@ _OURS: Final = os.path.dirname(__file__) + os.sep
 class Place:
     """Where a module's source is. Looked up when it makes its first object, since its folder may be moved later."""
 
-    __slots__ = ("_file", "_is_own", "_project", "module")
+    __slots__ = ("_is_own", "_project", "file", "module")
 
     def __init__(self, file: str | None) -> None:
         test_runs.notice()
@@ -51,23 +51,19 @@ class Place:
         """Whether the file is the user's own, so that its path determines the project."""
         self._project = ""
         if file is None:
-            self._file = f"typed in {os.urandom(8).hex()}"
+            self.file = f"typed in {os.urandom(8).hex()}"
             self.module = ""
             return
         file = os.path.join(STARTED_IN, file)
-        self._file = os.path.realpath(file)
-        if not is_installed(file) and not is_installed(self._file):
+        self.file = os.path.realpath(file)
+        """Its real path."""
+        if not is_installed(file) and not is_installed(self.file):
             self._is_own = True
-            self._project = project_of(self._file)
-        folder, name = os.path.split(os.path.splitext(self._file)[0])
+            self._project = project_of(self.file)
+        folder, name = os.path.split(os.path.splitext(self.file)[0])
         below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
         self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
         """The module's import name, however it was started; "" for what was typed in."""
-
-    @property
-    def file(self) -> str:
-        """Its real path."""
-        return self._file
 
     def namespace(self, *, named: bool) -> str:
         """The namespace of the named, or the unnamed, objects that this module makes."""
@@ -76,8 +72,8 @@ class Place:
         run = test_runs.current()
         project = of_run(self._project, run) if run else self._project
         if named:
-            return _fitting(project)
-        return _fitting(self._file if self._is_own and not run else f"{project}: {self._file}")
+            return _within_limit(project)
+        return _within_limit(self.file if self._is_own and not run else f"{project}: {self.file}")
 
 
 _places: Final[dict[tuple[str | None, Any], Place]] = {}
@@ -98,7 +94,7 @@ def place_of(module: dict[str, Any], text: str) -> Place:
     return place if place is not None else _places.setdefault(key, Place(file))
 
 
-def _fitting(namespace: str) -> str:
+def _within_limit(namespace: str) -> str:
     """`namespace` in a form that can be sent: paths may be longer than the limit on names."""
     encoded = readable(namespace).encode()
     if len(encoded) <= NAME_BYTES_MAX:

@@ -114,12 +114,12 @@ def _wake_with(waiters: list[asyncio.Future[Any]], moved: type[Exception]) -> No
 def _fill(instance: Any, proxy: Any) -> Iterator[Grant]:
     """Copies the object's state to the group. Yields the holds, permits and tasks that are taken."""
     if instance._proxy_kind == "Lock" and instance._locked:
-        yield _acquire(proxy, "acquire")
+        yield _take(proxy, "acquire")
     elif isinstance(instance, asyncio.Semaphore):
         # asyncio counts a permit for each waiter that was woken and has not run yet. Those will ask the group.
         woken = sum(waiter.done() and not waiter.cancelled() for waiter in _waiters(instance))
         taken = proxy._proxy_target.arguments[0] - instance._value - woken
-        yield from (_acquire(proxy, "acquire") for _ in range(taken))
+        yield from (_take(proxy, "acquire") for _ in range(taken))
         if taken < 0:
             proxy.release(-taken)
     elif isinstance(instance, asyncio.Event) and instance.is_set():
@@ -137,7 +137,7 @@ def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
     ]
     for _ in range(min(instance._unfinished_tasks - len(packed), TASKS_MAX)):
         proxy._ask("put", (False, b""), PUT_NOWAIT)
-        yield _acquire(proxy, "get")
+        yield _take(proxy, "get")
     if packed:
         proxy._proxy_exist(READ, None)
         runtime.client().call_each(proxy._proxy_target, "put", packed, PUT_NOWAIT)
@@ -145,7 +145,7 @@ def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
         proxy._ask("shutdown", (False,), CHANGE)
 
 
-def _acquire(proxy: Any, operation: str) -> Grant:
+def _take(proxy: Any, operation: str) -> Grant:
     ticket = Ticket(None)
     value, session = proxy._ask(operation, (False, ticket.token), GET_NOWAIT if operation == "get" else TRY_ACQUIRE)
     return Grant(NOBODY, ticket, session, value if proxy._proxy_kind == "Lock" else 0)

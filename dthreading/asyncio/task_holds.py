@@ -141,5 +141,5 @@ class Grants(Record):
     def leave_to_parent(self, forker: int) -> None:
         del forker  # it has a new token by now
         self.forker = thread_token() if self._all else None
-        self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - instance for this
+        self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - made for this
         self.forget_all()

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the Lock and RLock holds of this process, so that a release can name the exact hold that it ends.
+"""Records the Lock and RLock holds of this process, and the forks that it has come through, which leave them behind.
 
-The record belongs to the lock, not to a proxy: a second `Lock(name="orders")` in the process releases what the first
-acquired. A lost hold stays on record until its thread acquires again, so that every late release raises `LockLost`.
-Otherwise the second one would look like a release by a non-holder, and free the new holder's lock.
+The record lets a release name the exact hold that it ends. It belongs to the lock, not to a proxy: a second
+`Lock(name="orders")` in the process releases what the first acquired. A lost hold stays on record until its thread
+acquires again, so that every late release raises `LockLost`. Otherwise the second one would look like a release by a
+non-holder, and free the new holder's lock.
 """
 
 import os

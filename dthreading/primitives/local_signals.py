@@ -36,7 +36,7 @@ class LocalEvent(Event, Monitored, shared=Event):
     def is_set(self) -> bool:
         try:
             return self._local_readable._flag  # type: ignore[no-any-return]  # loops poll it, so nothing else is done
-        except AttributeError:
+        except AttributeError:  # `_local_readable` is None: it is closed
             pass
         return bool(moved_to(self).is_set())
 

@@ -43,8 +43,7 @@ class Record:
 
     def has(self, session: int) -> bool:
         """Whether anything on record may have been granted to this session."""
-        del session
-        return True
+        raise NotImplementedError
 
     def takers(self, session: int) -> dict[int, int]:
         """How many each thread has taken in that session; empty if that is unknown. Never waits."""

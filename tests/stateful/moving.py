@@ -19,7 +19,7 @@ from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import READ
 from tests.stateful.baton import Worker
 from tests.stateful.duel import OURS, Duel, Make, Work
-from tests.stateful.homes import BatonWaiter, homes
+from tests.stateful.local_objects import BatonWaiter, local_objects
 
 
 def by_pickle(it: Any) -> Any:
@@ -63,7 +63,7 @@ class MovingDuel(Duel):
 
     def _surroundings(self) -> AbstractContextManager[object]:
         self.is_private = self.theirs.baton.is_local = True
-        return homes(self.ours.baton)
+        return local_objects(self.ours.baton)
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         self.processes.enter(0)
@@ -123,7 +123,7 @@ class MovingDuel(Duel):
 
     @property
     def are_some_local(self) -> bool:
-        """Whether a lock has moved while it was held, and others wait for it at home as yet. They look for it now and
+        """Whether a lock has moved while it was held, and others wait for it locally as yet. They look for it now and
         then: so whoever asks the group meanwhile may have it before them, and they may have it late.
         """
         return not isinstance(self.original, Local) and bool(self._at_home)
@@ -131,7 +131,7 @@ class MovingDuel(Duel):
     def let_them_look(self) -> None:
         """After that they wait in the group."""
         self.ours.baton.expire(self._at_home)
-        self._compare("those who wait at home look for the lock")
+        self._compare("those who wait locally look for the lock")
 
     def pass_time(self, seconds: float) -> None:
         if self.are_some_local:

@@ -51,7 +51,7 @@ class _Leaving:
     """Mixed into Condition."""
 
     goes_on = False
-    """Who was notified and is struck does what it waited for, and hears of it then; but not at home."""
+    """Who was notified and is struck does what it waited for, and hears of it then; but not locally."""
 
     def _goes_on(self, baton: Baton) -> bool:
         return self.goes_on and not baton.is_local

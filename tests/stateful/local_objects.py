@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects among threads that take turns (`baton`): the locks and clocks that they have at home are the baton's.
+"""Private objects among threads that take turns (`baton`): the locks and clocks that they have while local are the baton's.
 
 Everything else is the product's, and the standard library's as it is imported.
 """
@@ -27,7 +27,7 @@ from dthreading.primitives import (
 from tests.stateful.baton import Baton, BatonLock, FreeLock, Worker, current
 
 POLL_S = 1e6
-"""How often whoever waits at home looks whether the lock is still there. Never by himself in a duel, since he stands
+"""How often a local waiter checks whether the lock has moved. Never by himself in a duel, since he stands
 behind others then: `Baton.expire` has him look.
 """
 
@@ -145,7 +145,7 @@ _monotonic = local_monitor.monotonic
 
 
 @contextmanager
-def homes(baton: Baton) -> Iterator[None]:
+def local_objects(baton: Baton) -> Iterator[None]:
     """Whatever is made meanwhile, in this thread and by the workers, can be local there. Nothing else is."""
     making = _thread.get_ident()
 
