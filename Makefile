@@ -8,7 +8,7 @@ READY  := $(VENV)/.ready
 OTHERS := 3.11 3.12 3.13 3.14 3.14t 3.15
 # Our own tests of what depends on the interpreter, which run on each of them.
 OF_INTERPRETERS := $(addprefix tests/primitives/test_,interpreter.py bytecode.py naming.py local_locks.py local_moves.py local_scenes.py read_write_lock.py) \
-    tests/classes/test_habits.py tests/classes/test_tables.py tests/system/test_class_versions.py
+    tests/coroutines/test_moving.py tests/classes/test_habits.py tests/classes/test_tables.py tests/system/test_class_versions.py
 # Processes that compute side by side, and that run tests of which many wait for other processes.
 JOBS    := 2
 TESTERS := 3

@@ -115,8 +115,8 @@ def _example_name(frame: FrameType, kind: str) -> str:
 def warn_of_private(
     frame: FrameType, kind: str, table_advice: Callable[[], str], *, repeated: bool
 ) -> NameWarning | None:
-    """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `table_advice` returns the advice
-    for an object in a module's table, which every line that uses the table has to name alike.
+    """Warns that the `kind` made in `frame` is private, if the user wants such warnings. `table_advice` returns the
+    advice for an object in a module's table, which every line that uses the table has to name alike.
 
     Returns:
         The warning, if it is deferred to the first use: an enclosing call may still name the object.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the Lock and RLock holds of this process, and the forks that it has come through, which leave them behind.
+"""Records the Lock and RLock holds of this process, and counts forks, since a child does not inherit them.
 
 The record lets a release name the exact hold that it ends. It belongs to the lock, not to a proxy: a second
 `Lock(name="orders")` in the process releases what the first acquired. A lost hold stays on record until its thread

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects among threads that take turns (`baton`): the locks and clocks that they have while local are the baton's.
+"""Private objects among threads that take turns (`baton`): while local, their locks and clocks are the baton's.
 
 Everything else is the product's, and the standard library's as it is imported.
 """
