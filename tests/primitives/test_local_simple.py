@@ -118,6 +118,10 @@ def test_who_is_interrupted_leaves_the_next_item_to_others(background):
             time.sleep(0)
         second = background(line.get)
         line.put(1)
+        while first.is_alive() and second.is_alive():
+            time.sleep(0)
+        if not second.is_alive():  # it had not slept yet, and may have taken the item for which the first was woken
+            line.put(2)
         first.result()
         if not line.qsize():
             line.put(2)
