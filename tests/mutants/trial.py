@@ -65,7 +65,7 @@ def _group() -> Callable[[int], Any]:
 def _members() -> Callable[[int], Any]:
     """The worlds of whole groups in which members come and go, and no others: every fifth one, or so."""
     running = importlib.import_module("tests.sim.running")
-    changing = [seed for seed in range(CHANGING) if running.DRAWN.plan(seed).wishes]
+    changing = [seed for seed in range(CHANGING) if running.DRAWN.plan(seed).actions]
     return lambda number: running.run_group(changing[number])
 
 

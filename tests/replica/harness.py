@@ -125,7 +125,7 @@ class Group:
     # --- time and messages
 
     def take(self, number: int) -> None:
-        """What this replica wishes for is done; its disk is never slow."""
+        """What this replica asks for is done; its disk is never slow."""
         replica = self.replicas[number]
         while True:
             output = replica.take()

@@ -208,7 +208,7 @@ def test_what_nobody_asks_ends_the_connection() -> None:
 
 
 def test_a_new_leader_goes_on_with_what_the_old_one_was_asked() -> None:
-    """The wish is in the log, so it does not die with whoever took it."""
+    """The request is in the log, so it does not die with whoever took it."""
     made, leader = group(3)
     made.ask(leader, "add", "r4", b"r4")
     four = made.join("r4")
@@ -242,7 +242,7 @@ def test_those_who_are_on_their_way_count_as_well() -> None:
 
 @pytest.mark.parametrize("side_by_side", [True, False])
 def test_two_who_are_asked_for_at_one_time_are_one_too_many(side_by_side: bool) -> None:
-    """Two operators, and neither wish was in the log when the other one came: there was room for each."""
+    """Two operators, and neither request was in the log when the other one came: there was room for each."""
     made, leader = group(6)
     for name in ("r7", "r8"):
         query = wire.Query(1, "members.add", (name, name.encode()))
@@ -348,7 +348,7 @@ def test_a_newcomer_that_was_faster_than_the_operator_takes_the_place_all_the_sa
 
 
 def test_a_replacement_that_is_decided_just_after_its_newcomer_came_in_by_itself_goes_on() -> None:
-    """The wish was on its way when the newcomer became a member; nobody is told that it cannot be done."""
+    """The request was on its way when the newcomer became a member; nobody is told that it cannot be done."""
     made, leader = group(3)
     old = leader % 3 + 1
     new = made.join("new")

@@ -223,19 +223,19 @@ class SimulatedClient:
         running.interrupted = False
         running.turn += 1
         try:
-            wish = running.thread.send(outcome) if outcome is not None else next(running.thread)
+            step = running.thread.send(outcome) if outcome is not None else next(running.thread)
         except StopIteration:
             self._threads.remove(running)
             return
-        if isinstance(wish, Sleep):
+        if isinstance(step, Sleep):
             nothing = Outcome("ok", None, None)
-            self._kernel.at(int(wish.seconds * 1e6 / self._rate), self._resume, running, running.turn, nothing)
+            self._kernel.at(int(step.seconds * 1e6 / self._rate), self._resume, running, running.turn, nothing)
             return
-        running.ask = wish
+        running.ask = step
         running.parked, running.deadline = False, None
-        if wish.timeout is not None:
-            running.deadline = Deadline(wish.timeout, PATIENCE_S, self.now())
-            self._set_alarm(running, wish.timeout + PATIENCE_S)
+        if step.timeout is not None:
+            running.deadline = Deadline(step.timeout, PATIENCE_S, self.now())
+            self._set_alarm(running, step.timeout + PATIENCE_S)
         self._begin(running)
         self._wake()
 

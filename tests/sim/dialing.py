@@ -143,14 +143,14 @@ class Line:
         self._route = Route([f"r{replica}" for replica in luck.sample(replicas, len(replicas))], luck.random)
         self._follows = luck.random() < 0.5
         """Whether it goes to the leader. All do; here half of them stay where they are, or followers had no clients."""
-        self.home = b""
+        self.machine_id = b""
         """Which machine its process is on; see `nonces`."""
         self.dialer = SeenDialer(
             kernel,
             Way(self._route),
             ttl_ms / 1000,
             connect=self._connect,
-            fresh=lambda: nonce(luck.randbytes(RANDOM_BYTES), self.home, node),
+            fresh=lambda: nonce(luck.randbytes(RANDOM_BYTES), self.machine_id, node),
         )
 
     @property

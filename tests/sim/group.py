@@ -101,7 +101,7 @@ class GroupProgram:
         self.core: Replica | Forming | None = None
         self.audit_ms = 0
         """How often a leader has states compared. Off, so that the worlds are those that were recorded."""
-        self.home = b""
+        self.machine_id = b""
         """Of its process: see `nonces`."""
         self.watched: dict[int, int] = {}
         """By session, the process of this machine whose end it wants to hear of."""
@@ -177,7 +177,7 @@ class GroupProgram:
         beginning = {"now_ms": now_ms, "life": life, "genesis": admission.genesis, "seeds": admission.seeds}
         core = Replica(paxos=paxos, machine=machine, namespace_term_ms=5_000, audit_ms=self.audit_ms, **beginning)
         self.watched = {}
-        core.lives_in(self.home)
+        core.lives_in(self.machine_id)
         return core
 
     def _opened(self) -> Storage:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One simulated machine: runs any sans-IO core (step, tick, take, synced) the way the daemon's loop does.
 
-What the core is, how its records are kept and what its other wishes mean is the program's business: the same host runs
+What the core is, how its records are kept and what its other outputs mean is the program's business: the same host runs
 bare consensus on a disk of records, and later a whole replica on simulated sectors.
 """
 

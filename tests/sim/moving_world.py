@@ -14,13 +14,13 @@ from replicas.machine.core import Machine
 from replicas.paxos.values import Member
 from replicas.replica import reconfiguration
 from replicas.replica.core import Replica
+from tests.sim.actions import steps_of
 from tests.sim.checkers.members import MEMBERS_MAX, NEAR_ENTRIES, MembersWatch, Newcomer
 from tests.sim.disk import SimulatedDisk
 from tests.sim.join_requests import Asking, node_of
 from tests.sim.mishaps.common import leads
 from tests.sim.moving import Join, MovingProgram, Neighbourhood
 from tests.sim.operators import Errand
-from tests.sim.wishes import steps_of
 from tests.sim.world import NOBODY, World
 
 if TYPE_CHECKING:
@@ -213,20 +213,20 @@ class MovingWorld(World):
     # --- a run
 
     def run(self) -> None:
-        for wish in self.plan.wishes:
-            self.kernel.at(wish.at_us, self.wish, wish.kind, random.Random(wish.seed))
+        for action in self.plan.actions:
+            self.kernel.at(action.at_us, self.act, action.kind, random.Random(action.seed))
         near, reconfiguration.NEAR_ENTRIES = reconfiguration.NEAR_ENTRIES, NEAR_ENTRIES  # type: ignore[misc]
         try:
             super().run()
         finally:
             reconfiguration.NEAR_ENTRIES = near  # type: ignore[misc]
 
-    def wish(self, kind: str, luck: random.Random) -> None:
+    def act(self, kind: str, luck: random.Random) -> None:
         """An operator begins with that."""
         if self.scene.peace:
             return
-        self.kernel.note(f"wish {kind}")
-        self.kernel.seen[f"wish: {kind}"] += 1
+        self.kernel.note(f"action {kind}")
+        self.kernel.seen[f"action: {kind}"] += 1
         number = len(self.errands)
         steps = steps_of(self, kind, luck)
         self.errands.append(

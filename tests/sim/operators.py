@@ -2,7 +2,7 @@
 """Simulated operators: each asks the members for one thing until it is so, as `dthreading members` does.
 
 Some are interrupted, and somebody else asks for the same at another replica. What an operator sets out to do in several
-steps (an errand) is a generator of commands (see wishes.py), which is told how each ended.
+steps (an errand) is a generator of commands (see actions.py), which is told how each ended.
 """
 
 from __future__ import annotations

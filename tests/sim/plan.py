@@ -43,7 +43,7 @@ class Mishap(NamedTuple):
     seed: int
 
 
-class Wish(NamedTuple):
+class Action(NamedTuple):
     """An operator sets out to change the members at a moment. How, depends on how things stand then, and on `seed`."""
 
     name: str
@@ -92,7 +92,7 @@ class Plan(NamedTuple):
     mishaps: tuple[Mishap, ...]
     moments: tuple[int, ...] = ()
     """When mishaps strike, those that are left out included: threads like to be at work then."""
-    wishes: tuple[Wish, ...] = ()
+    actions: tuple[Action, ...] = ()
     """Where there are none, the members stay as they are."""
     visits: tuple[Visit, ...] = ()
     """Where there are none, all clients come by a way that the system guards."""
@@ -115,7 +115,7 @@ class Plan(NamedTuple):
         return self._replace(
             clients=tuple(part for part in self.clients if part.name not in names),
             mishaps=tuple(mishap for mishap in self.mishaps if mishap.name not in names),
-            wishes=tuple(wish for wish in self.wishes if wish.name not in names),
+            actions=tuple(action for action in self.actions if action.name not in names),
             visits=tuple(visit for visit in self.visits if visit.name not in names),
             brings=tuple(bring for bring in self.brings if bring.name not in names),
         )
@@ -123,7 +123,7 @@ class Plan(NamedTuple):
     @property
     def parts(self) -> list[str]:
         """The names of all that can be left out."""
-        return [part.name for part in (*self.mishaps, *self.clients, *self.wishes, *self.visits, *self.brings)]
+        return [part.name for part in (*self.mishaps, *self.clients, *self.actions, *self.visits, *self.brings)]
 
 
 class Menu(NamedTuple):
@@ -131,7 +131,7 @@ class Menu(NamedTuple):
 
     mishaps: dict[str, float]
     objects: dict[str, float]
-    wishes: dict[str, float] = {}  # noqa: RUF012 - never changed
+    actions: dict[str, float] = {}  # noqa: RUF012 - never changed
     """What operators may want, with its weight; and mishaps that strike only where members change."""
     upsets: dict[str, float] = {}  # noqa: RUF012
     guests: tuple[str, ...] = ()
@@ -211,17 +211,17 @@ def _mishaps(seed: int, menu: Menu, trouble_us: int) -> tuple[Mishap, ...]:
 def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     """In some worlds members come and go. These have chance of their own, so all others are what they would be."""
     luck = random.Random(f"{plan.seed}/members")
-    if not menu.wishes or luck.random() >= CHANGING_SHARE or core_only:
+    if not menu.actions or luck.random() >= CHANGING_SHARE or core_only:
         return plan
     trouble_us = min(plan.trouble_us, CHANGING_TROUBLE_US)
-    weights = {kind: weight * luck.choice((0.0, 1.0, 2.0)) for kind, weight in menu.wishes.items()}
-    weights = weights if any(weights.values()) else menu.wishes
-    wishes: list[Wish] = []
+    weights = {kind: weight * luck.choice((0.0, 1.0, 2.0)) for kind, weight in menu.actions.items()}
+    weights = weights if any(weights.values()) else menu.actions
+    actions: list[Action] = []
     every_us = luck.choice((2_000_000, 5_000_000))
     now_us = luck.randint(200_000, 3_000_000)
     while now_us < trouble_us:
         (kind,) = luck.choices([*weights], [*weights.values()])
-        wishes.append(Wish(f"w{len(wishes)}", now_us, kind, luck.getrandbits(32)))
+        actions.append(Action(f"w{len(actions)}", now_us, kind, luck.getrandbits(32)))
         now_us += luck.randint(1, 2 * every_us)
     upsets: list[Mishap] = []
     now_us = 0
@@ -233,13 +233,13 @@ def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
         core_only=False,
         replicas=min(plan.replicas, 5),
         mishaps=(*(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us), *upsets),
-        wishes=tuple(wishes),
+        actions=tuple(actions),
     )
 
 
 def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     """In some worlds clients come by the network, each with what it has to show."""
-    if not menu.guests or plan.wishes or core_only or plan.seed % GUARDED_EVERY != GUARDED_FIRST:
+    if not menu.guests or plan.actions or core_only or plan.seed % GUARDED_EVERY != GUARDED_FIRST:
         return plan
     luck = random.Random(f"{plan.seed}/guests")
     trouble_us = min(plan.trouble_us, GUARDED_TROUBLE_US)
@@ -256,7 +256,7 @@ def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     """In some worlds there are objects of users' classes, which come while everybody is at work."""
     first = plan.seed >= CLASSES_FIRST and plan.seed % CLASSES_EVERY == CLASSES_FIRST % CLASSES_EVERY
-    if not menu.classes or plan.wishes or plan.visits or core_only or not first:
+    if not menu.classes or plan.actions or plan.visits or core_only or not first:
         return plan
     luck = random.Random(f"{plan.seed}/classes")
     trouble_us = min(plan.trouble_us, CLASSES_TROUBLE_US)
@@ -273,7 +273,7 @@ def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 
 def _with_restless_leaders(plan: Plan, menu: Menu) -> Plan:
     """In some worlds hardly a leader leads for as long as a lease, and nothing else befalls the replicas."""
-    if not menu.restless or plan.wishes or plan.seed % RESTLESS_EVERY != RESTLESS_FIRST:
+    if not menu.restless or plan.actions or plan.seed % RESTLESS_EVERY != RESTLESS_FIRST:
         return plan
     luck = random.Random(f"{plan.seed}/restless")
     kinds = luck.choices([*menu.restless], [*menu.restless.values()], k=plan.trouble_us // RESTLESS_EVERY_US)

@@ -69,7 +69,7 @@ def main(argv: list[str] | None = None) -> int:
         print(world.faults)
     else:
         world = _group(options, tell)
-        print(*world.plan.clients, *world.plan.mishaps, *world.plan.wishes, sep="\n")
+        print(*world.plan.clients, *world.plan.mishaps, *world.plan.actions, sep="\n")
     failed = False
     try:
         world.run()

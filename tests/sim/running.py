@@ -7,13 +7,13 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from tests.sim import (
+    actions,
     coroutines_world,
     database_world,
     deadlocks_world,
     keeping_world,
     mishaps,
     read_write_world,
-    wishes,
     workloads,
 )
 from tests.sim.classes import VERSIONS
@@ -25,11 +25,11 @@ from tests.sim.plan import TROUBLE_US, Menu, Plan, drawn
 from tests.sim.programs_world import ProgramsWorld, plan_of
 from tests.sim.world import World
 
-_WISHES = {kind: weight for kind, (weight, _) in wishes.WISHES.items()}
+_ACTIONS = {kind: weight for kind, (weight, _) in actions.ACTIONS.items()}
 MENU = Menu(
     mishaps.MISHAPS,
     workloads.OBJECTS,
-    _WISHES,
+    _ACTIONS,
     mishaps.UPSETS,
     tuple(KINDS),
     workloads.CLASSES,
@@ -122,7 +122,7 @@ def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
         return ClassesWorld(plan, story)
     if plan.visits:
         return GuardedWorld(plan, story)
-    return MovingWorld(plan, story) if plan.wishes else World(plan, story)
+    return MovingWorld(plan, story) if plan.actions else World(plan, story)
 
 
 def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> World:

@@ -14,11 +14,11 @@ from typing import NamedTuple
 from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
 from replicas.replica import peer_messages as peers
+from tests.sim.actions import ACTIONS
 from tests.sim.checkers.members import MEMBERS_SOMETIMES
 from tests.sim.checkers.sometimes import SOMETIMES
 from tests.sim.guests import SOMETIMES as GUESTS_SOMETIMES
 from tests.sim.mishaps import MISHAPS, UPSETS
-from tests.sim.wishes import WISHES
 
 _NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "Answer"})
 """Of version 0.1.0's handshake and of people's questions: the daemon's tests have these."""
@@ -37,7 +37,7 @@ def expected() -> list[str]:
     return [
         *sorted(kinds),
         *struck,
-        *(f"wish: {kind}" for kind in WISHES),
+        *(f"action: {kind}" for kind in ACTIONS),
         *SOMETIMES,
         *MEMBERS_SOMETIMES,
         *GUESTS_SOMETIMES,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds whose members change: what operators wish is met there, what strikes in a change strikes, and the judge of it
+"""Worlds whose members change: operators' actions succeed there, what strikes in a change strikes, and the judge of it
 all bites.
 """
 
@@ -13,22 +13,22 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot, encode_configuration
 from tests.sim import mishaps
+from tests.sim.actions import ACTIONS
 from tests.sim.checkers.members import MembersWatch
 from tests.sim.kernel import Kernel
 from tests.sim.moving_world import MovingWorld
-from tests.sim.plan import Menu, Mishap, Plan, Wish, drawn
+from tests.sim.plan import Action, Menu, Mishap, Plan, drawn
 from tests.sim.running import MENU, Options, world_of
-from tests.sim.wishes import WISHES
 
 TROUBLE_US = 12_000_000
 OBJECTS = {"lock:a": 1.0, "goods:g": 1.0}
 
 
-def _plan(seed: int, wishes: list[str], upsets: tuple[str, ...] = (), *, replicas: int = 3) -> Plan:
+def _plan(seed: int, actions: list[str], upsets: tuple[str, ...] = (), *, replicas: int = 3) -> Plan:
     plan = drawn(seed, Menu({}, OBJECTS), replicas=replicas, clients=2, trouble_us=TROUBLE_US, core_only=False)
-    moments = range(1_000_000, TROUBLE_US, TROUBLE_US // len(wishes))
+    moments = range(1_000_000, TROUBLE_US, TROUBLE_US // len(actions))
     return plan._replace(
-        wishes=tuple(Wish(f"w{n}", at, kind, n) for n, (at, kind) in enumerate(zip(moments, wishes, strict=False))),
+        actions=tuple(Action(f"w{n}", at, kind, n) for n, (at, kind) in enumerate(zip(moments, actions, strict=False))),
         mishaps=tuple(Mishap(f"u{n}", 500_000 * (n + 1), kind, n) for n, kind in enumerate(upsets)),
         delay_us=(100, 1_000),
         straggle=0.0,
@@ -43,11 +43,11 @@ def _ran(plan: Plan) -> MovingWorld:
     return world
 
 
-@pytest.mark.parametrize("kind", WISHES)
-def test_a_wish_comes_true(kind: str) -> None:
+@pytest.mark.parametrize("kind", ACTIONS)
+def test_an_action_is_carried_out(kind: str) -> None:
     """Where nothing goes wrong each ends with a verdict, and most with other members."""
     world = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
-    assert world.kernel.seen[f"wish: {kind}"] >= 2
+    assert world.kernel.seen[f"action: {kind}"] >= 2
     assert all(async_call.over for async_call in world.errands)
     changed = world.watch.members.configuration.epoch > 1
     assert changed or kind in {"transfer", "blunder", "two at once"}
@@ -74,23 +74,23 @@ def test_a_mishap_of_changes_bites(kind: str) -> None:
 
 def test_members_are_a_part_of_the_plan() -> None:
     """They are drawn from chance of their own: where there are none, a world is what it was without them."""
-    without = MENU._replace(wishes={}, upsets={})
+    without = MENU._replace(actions={}, upsets={})
     changing = 0
     for seed in range(100):
         plan, plain = drawn(seed, MENU), drawn(seed, without)
-        changing += bool(plan.wishes)
-        if not plan.wishes:
+        changing += bool(plan.actions)
+        if not plan.actions:
             assert plan == plain
         else:
-            names = [wish.name for wish in plan.wishes]
+            names = [action.name for action in plan.actions]
             assert set(names) <= set(plan.parts)
-            assert not plan.without(names).wishes
+            assert not plan.without(names).actions
     assert 15 <= changing <= 30
 
 
 def test_a_world_with_changes_is_repeated_by_its_seed() -> None:
     """Else a failing one could not be looked into."""
-    seed = next(seed for seed in range(100) if Options().plan(seed).wishes)
+    seed = next(seed for seed in range(100) if Options().plan(seed).actions)
     plan = Options(trouble_s=10).plan(seed)
     assert _ran(plan).kernel.trace == _ran(plan).kernel.trace
 

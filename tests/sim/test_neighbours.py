@@ -38,7 +38,7 @@ class Neighbourhood(World):
     def run(self) -> None:
         self.machines: dict[SimulatedClient, int] = {}
         for number, program in self.programs.items():
-            program.home = b"machine %d" % number
+            program.machine_id = b"machine %d" % number
         self.kernel.at(LOOK_US, self._look)
         super().run()
 
@@ -46,7 +46,7 @@ class Neighbourhood(World):
         super()._play(part)
         client = self.everyone[-1]
         machine = self.machines[client] = random.Random(f"{self.plan.seed}/{client.name}").choice([*self.programs])
-        client.line.home = b"machine %d" % machine
+        client.line.machine_id = b"machine %d" % machine
 
     def _look(self) -> None:
         """The kernels tell of those who died."""
@@ -71,7 +71,7 @@ def plan_of(seed: int) -> Plan:
         Mishap(f"k{number}", luck.randrange(TROUBLE_US), "kill client", luck.getrandbits(32))
         for number in range(DEATHS)
     ]
-    plan = drawn(seed, MENU._replace(wishes={}, guests=(), classes=()), trouble_us=TROUBLE_US, core_only=False)
+    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), trouble_us=TROUBLE_US, core_only=False)
     return plan._replace(mishaps=(*plan.mishaps, *deaths))
 
 

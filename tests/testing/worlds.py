@@ -36,7 +36,7 @@ class World:
         """Makes the object."""
         raise NotImplementedError
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         """What `process` calls next, and with what."""
         raise NotImplementedError
 
@@ -62,7 +62,7 @@ class World:
                 if answer is not BLOCKED:
                     done[process] = answer
             elif left:
-                begun[process] = self.history.invoke(process, "it", *self.wish(process))
+                begun[process] = self.history.invoke(process, "it", *self.draw_call(process))
                 left -= 1
         return self.history
 
@@ -90,7 +90,7 @@ class Locks(World):
         self.fenced = self.luck.random() < 0.5
         self.holder = ""
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         if self.holder == process or self.luck.random() < 0.05:
             return "release", ()
         return self.luck.choice((("acquire", timed(self.luck, -1)),) * 4 + (("locked", ()),))
@@ -124,7 +124,7 @@ class RLocks(World):
         self.left: set[int] = set()
         self.saved: dict[int, int] = {}
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         if self.owner == process and self.luck.random() < 0.7:
             return self.luck.choice(
                 (("release", ()), ("release", ()), ("wait", (None,)), ("wait", (0.1,)), ("notify", (1,)),
@@ -189,7 +189,7 @@ class Semaphores(World):
         self.semaphore = kind(value)
         self.history.declare("it", kind.__name__, value)
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         return self.luck.choice(
             (("acquire", timed(self.luck, None)), ("release", ()), ("release", (self.luck.randint(1, 2),)))
         )
@@ -213,7 +213,7 @@ class Events(World):
         self.event = threading.Event()
         self.history.declare("it", "Event")
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         return self.luck.choice((("set", ()), ("clear", ()), ("is_set", ()), ("wait", (None,)), ("wait", (0.1,))))
 
     def attempt(self, call: Call, *, late: bool) -> Any:
@@ -234,7 +234,7 @@ class Barriers(World):
         self.answers: dict[int, Any] = {}
         self.broken = False
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         return self.luck.choice(
             (("wait", (None,)),) * 6
             + (("wait", (0.1,)), ("abort", ()), ("reset", ()), ("n_waiting", ()), ("broken", ()))
@@ -278,7 +278,7 @@ class Queues(World):
         self.queue: Any = kind(maxsize)
         self.history.declare("it", kind.__name__, maxsize)
 
-    def wish(self, process: str) -> tuple[str, tuple[Any, ...]]:
+    def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         item = next(self.items)
         if self.luck.random() < 0.2:
             item = self.luck.randint(0, 2)

@@ -2,7 +2,7 @@
 """Judges the changing of members: a roster of its own beside the log, and the words of leaders to operators.
 
 What is chosen was accepted by a quorum of the members of just that slot; only a member leads; an id is one replica's
-for ever, and one directory has one id. A change is reported when an entry beyond it is chosen, a refused wish leaves
+for ever, and one directory has one id. A change is reported when an entry beyond it is chosen, a refused request leaves
 nothing behind, and a leader makes no member of a replica that it has not heard to be near.
 """
 
@@ -183,20 +183,20 @@ class Members:
                 self.left[command.replica] = newcomer.address
                 self._watch.kernel.seen["members: a newcomer was dismissed"] += 1
 
-    def _admit(self, wish: Newcomer) -> None:
-        if any(member.incarnation == wish.incarnation for member in self.configuration.members):
+    def _admit(self, request: Newcomer) -> None:
+        if any(member.incarnation == request.incarnation for member in self.configuration.members):
             return
         for known, newcomer in self.newcomers.items():
-            if newcomer.incarnation == wish.incarnation:
-                replaces = wish.replaces or newcomer.replaces
-                self.newcomers[known] = newcomer._replace(replaces=replaces, asked=wish.asked or newcomer.asked)
+            if newcomer.incarnation == request.incarnation:
+                replaces = request.replaces or newcomer.replaces
+                self.newcomers[known] = newcomer._replace(replaces=replaces, asked=request.asked or newcomer.asked)
                 return
-        for known in [known for known, newcomer in self.newcomers.items() if newcomer.address == wish.address]:
+        for known in [known for known, newcomer in self.newcomers.items() if newcomer.address == request.address]:
             self.left[known] = self.newcomers.pop(known).address
         if len(self.newcomers) < NEWCOMERS_MAX:
             self.top += 1
-            self.newcomers[self.top] = wish
-            self.directories[self.top] = wish.incarnation
+            self.newcomers[self.top] = request
+            self.directories[self.top] = request.incarnation
 
     def _same_roster(self, machine: Machine) -> None:
         roster = machine.roster
@@ -318,7 +318,7 @@ class Members:
 
 
 def _state(core: Replica) -> tuple[Any, ...]:
-    """What a wish may change."""
+    """What a request may change."""
     paxos = core.paxos
     return paxos.changing, paxos._transferring, len(core._to_propose), len(core.clients.pending), paxos._log.last
 

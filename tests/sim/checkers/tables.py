@@ -36,7 +36,7 @@ class Tables:
     def are_sound(
         self, to_clients: list[tuple[int, Any]], connections: Mapping[int, object], links: dict[int, str] | None = None
     ) -> None:
-        """Between two turns, of which the latter says that to clients, leaves these connections, and may wish for other
+        """Between two turns, of which the latter says that to clients, leaves these connections, and may ask for other
         links.
         """
         core, hosting = self._core, self._core.clients

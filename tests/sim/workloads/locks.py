@@ -58,7 +58,7 @@ class LockUse(Workload):
 
 
 class NestedUse(Workload):
-    """An RLock, taken as often as wished; given up and taken back as deep as it was, as a Condition of the standard
+    """An RLock, taken any number of times; given up and taken back as deep as it was, as a Condition of the standard
     library does over it."""
 
     def __init__(self, name: str, scene: Scene) -> None:

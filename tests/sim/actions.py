@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tests.sim.host import Host
     from tests.sim.moving_world import MovingWorld
 
-__all__ = ["WISHES", "steps_of"]
+__all__ = ["ACTIONS", "steps_of"]
 
 MACHINES_MAX = 7
 """No more that run at one time: each costs."""
@@ -55,7 +55,7 @@ def _stopped(world: MovingWorld, replica: int, luck: random.Random) -> None:
 
 
 def _grow(world: MovingWorld, luck: random.Random) -> Steps:
-    """By two, in one wish or one by one; or by one that comes by itself."""
+    """By two, in one action or one by one; or by one that comes by itself."""
     room = min(MACHINES_MAX - world.running, 7 - len(world.members))
     if room < 1:
         return
@@ -187,14 +187,14 @@ def _blunder(world: MovingWorld, luck: random.Random) -> Steps:
 
 def _two_at_once(world: MovingWorld, luck: random.Random) -> Steps:
     """Another operator does not know of this one."""
-    others = [kind for kind in WISHES if kind != "two at once"]
+    others = [kind for kind in ACTIONS if kind != "two at once"]
     for _ in range(2):
-        world.wish(luck.choice(others), random.Random(luck.random()))
+        world.act(luck.choice(others), random.Random(luck.random()))
     world.kernel.seen["members: two operators at once"] += 1
     yield 0
 
 
-WISHES: dict[str, tuple[float, Callable[[MovingWorld, random.Random], Steps]]] = {
+ACTIONS: dict[str, tuple[float, Callable[[MovingWorld, random.Random], Steps]]] = {
     "grow": (2.0, _grow),
     "shrink": (1.0, _shrink),
     "remove the leader": (0.7, _remove_leader),
@@ -209,5 +209,5 @@ WISHES: dict[str, tuple[float, Callable[[MovingWorld, random.Random], Steps]]] =
 
 
 def steps_of(world: MovingWorld, kind: str, luck: random.Random) -> Steps:
-    """How that wish is carried out."""
-    return WISHES[kind][1](world, luck)
+    """How that action is carried out."""
+    return ACTIONS[kind][1](world, luck)
