@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# A group of three replicas on Kubernetes. docs/kubernetes.md says how to begin, and what a restart does.
+# A group of three replicas on Kubernetes. docs/kubernetes.md says how to begin.
 apiVersion: v1
 kind: Service
 metadata:

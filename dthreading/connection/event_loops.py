@@ -2,7 +2,8 @@
 """Calls from coroutines: how they are awaited, and what happens to one that is cancelled.
 
 The service thread settles them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
-resolves a future in its event loop. A loop is woken once for all answers that arrive together.
+resolves a future in its event loop. A loop is woken once for all answers that arrive together. It never reads
+the socket itself: that would save a lone task a quarter of its time, but be a second way to read.
 
 There are three ways to call. `AsyncCall.answer` is awaited. `say` returns at once, and the call takes effect whatever
 happens to its caller. `ask_now` blocks the loop for one round trip. All reach the group in the order they were made.

@@ -355,7 +355,10 @@ class ClientSession:
         self._close_as(State.CLOSED, "this client closed it")
 
     def close_at_end(self) -> None:
-        """Asks the group to end the session when the connection ends, because the process is exiting."""
+        """Asks the group to end the session when the connection ends, because the process is exiting.
+
+        No `Close` is sent: daemon threads may still run, and must keep their locks until the process is gone.
+        """
         self._acknowledge()  # or the last item that each thread has taken would go back to its queue
         self._send(wire.CloseAtEnd(self.id))
 

@@ -44,7 +44,8 @@ class Status(IntEnum):
     """`value` is (code, message, details): see `dthreading.errors.from_wire`."""
     PARKED = 2
     """The call waits in the replicated state; its answer comes in a later `Reply`. Or, with the `value` (answer,): the
-    leader has ordered the call, and predicts that the later `Reply` will have this answer.
+    leader has ordered the call, and predicts that the later `Reply` will have this answer. Sent as PARKED, that
+    prediction needs no message that older clients and replicas lack.
     """
 
 

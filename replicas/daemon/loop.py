@@ -4,7 +4,7 @@
 asyncio's overhead per event would be most of a replica's time: a handle and a context for every callback, a walk
 through the timers, and a second `epoll_wait` before the turn that follows a read. So connections are served inside
 `select`: every ready socket is read at once, then the callbacks of `soon` run, and then comes the next wait. Timers,
-signals, threads and coroutines remain asyncio's.
+signals, threads and coroutines remain asyncio's. uvloop is not offered: it would be a second shell to test.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ __all__ = ["ROW", "Entry", "Fifo", "Lifo", "Sorted", "Store"]
 Entry: TypeAlias = tuple[Any, int, bytes, int]
 
 ROW: Final = slice(3)
-"""The part of an entry that snapshots store."""
+"""The part of an entry that snapshots and audits see. The putter is left out, so that all versions agree."""
 
 BLOCK_MAX: Final = 1024
 """The longest block of `Sorted`: inserting moves at most this many pointers, and a million entries are 2000 blocks."""

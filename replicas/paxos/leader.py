@@ -153,7 +153,11 @@ class Leadership:
         return others[-self._quorum]
 
     def chosen(self) -> int:
-        """Up to where a quorum of distinct members has accepted, this one counting by its disk alone."""
+        """Up to where a quorum of distinct members has accepted, this one counting by its disk alone.
+
+        So a quorum of others may choose an entry that is not on the leader's disk yet. That is safe because its promise
+        was durable before its Prepare left, and its unsynced entries count against the window.
+        """
         reached = self._quorum_of(self._acceptor.durable, list(map(_acked, self.followers.values())))
         return min(self.last, reached)
 

@@ -4,6 +4,9 @@
 A leader logs a session (by `Hears`, or by an `Open` or `Resume` under its ballot) before it acknowledges the session's
 first keepalive. So a replica that applies the next LEADS knows which sessions the previous leader may have acknowledged
 until then. Only those get a full lease from there on; all others keep their deadline.
+
+That is safe because a replica that has promised the next ballot confirms no more keepalives. Every acknowledged
+keepalive therefore came before the next LEADS was chosen, and a lease counted from that entry is never too short.
 """
 
 from __future__ import annotations

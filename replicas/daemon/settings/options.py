@@ -196,7 +196,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         embedded=embedded is not None,
         idle_exit_s=values.get("idle_exit", EMBEDDED_IDLE_S),
         lease_s=values.get("lease", LEASE_S),
-        heartbeat_ms=values.get("heartbeat_ms", 200),
+        heartbeat_ms=values.get("heartbeat_ms", 200),  # at 150 an idle leader exceeds its budget of 0.5 % of a core
         election_ms=values.get("election_ms", 600),
         connections_max=values.get("connections_max", CONNECTIONS_MAX),
         calls_per_second_max=values.get("calls_per_second_max", CALLS_PER_SECOND_MAX),
