@@ -86,15 +86,19 @@ def definition_of(thing: Any) -> tuple[Definition, str]:
     if not lines:
         raise Refusal(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
     wanted: Any = ast.ClassDef if isinstance(thing, type) else ast.FunctionDef | ast.AsyncFunctionDef
-    if thing.__name__ == "<lambda>":
-        wanted = ast.Assign
     nodes = list(ast.walk(ast.parse("".join(lines))))
     found = [node for node in nodes if isinstance(node, wanted) and _defines(node, thing, line)]
+    if thing.__name__ == "<lambda>":
+        own = _lambda_of(codes[0], nodes)
+        found = [node for node in nodes if isinstance(node, ast.Assign) and node.value is own]
     if not found and wanted is ast.ClassDef:
         found = [node for node in nodes if isinstance(node, ast.Assign) and _makes_class(node, thing.__name__)]
     known = _codes_in(file, lines)
     shape = _shape if _is_compiled_by_python(thing) else _outline
-    if not found or any(code.co_filename == file and shape(code) not in known for code in codes):
+    changed = any(code.co_filename == file and shape(code) not in known for code in codes)
+    if not found and not changed and thing.__name__ == "<lambda>":
+        raise Refusal(f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def")
+    if changed or not found:
         raise Refusal(f"{file} has changed since {name} was made: start the program again")
     return found[-1], file
 
@@ -168,10 +172,21 @@ def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
 
 
 def _defines(node: Any, thing: Any, line: int) -> bool:
-    if isinstance(node, ast.Assign):
-        return isinstance(node.value, ast.Lambda) and node.lineno == line
     first = min([node.lineno, *[decorator.lineno for decorator in node.decorator_list]])
     return node.name == thing.__name__ and (not line or first <= line <= node.end_lineno)
+
+
+def _lambda_of(code: CodeType, nodes: list[ast.AST]) -> ast.Lambda | None:
+    """Where a line has several lambdas, the innermost one in whose body an instruction of the code begins."""
+    found = [node for node in nodes if isinstance(node, ast.Lambda) and node.lineno == code.co_firstlineno]
+    if len(found) > 1:
+        starts = [(line, column) for line, _, column, _ in code.co_positions() if line and column is not None]
+        found = [node for node in found if any(_contains(node.body, start) for start in starts)]
+    return max(found, key=lambda node: node.col_offset, default=None)
+
+
+def _contains(node: Any, position: tuple[int, int]) -> bool:
+    return bool((node.lineno, node.col_offset) <= position < (node.end_lineno, node.end_col_offset))
 
 
 def _makes_class(node: ast.Assign, name: str) -> bool:

@@ -261,3 +261,24 @@ def test_ready_made_classes_are_there_though_nobody_has_brought_them() -> None:
 def test_a_function_that_shares_its_line_is_bundled_alone(line: str, tmp_path: Path) -> None:
     module = module_of(f"{line}\nclass Own:\n    def of(self, n): return double(n)\n", tmp_path)
     assert Replica(module.Own).call("of", 4) == 8
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "double = lambda n: 2 * n; other = lambda n: n",
+        "other = lambda n: n; double = lambda n: 2 * n",
+        "double = lambda n: sum(map(lambda one: one, [n, n])); other = lambda: 0",
+        "other = lambda: 0; double = lambda n: n + n if n else 0",
+        "times = lambda k: lambda n: k * n\ndouble = times(2)",
+    ],
+)
+def test_lambdas_of_one_line_are_told_apart(line: str, tmp_path: Path) -> None:
+    module = module_of(f"{line}\nclass Own:\n    def of(self, n): return double(n)\n", tmp_path)
+    assert Replica(module.Own).call("of", 4) == 8
+
+
+def test_a_lambda_without_an_assignment_of_its_own_is_refused(tmp_path: Path) -> None:
+    text = "other = lambda: 0; double, k = lambda n: 2 * n, 1\nclass Own:\n    def of(self, n): return double(n)\n"
+    with pytest.raises(TypeError, match="write it with def"):
+        pack(module_of(text, tmp_path).Own)
