@@ -115,7 +115,7 @@ class Client:
             target: attached on first use in each session.
             operation: its name on the wire.
             arguments: plain values. A `Target` among them is sent as its handle, and must be listed in `others` too.
-            policy: one of the constants of `dthreading.session`.
+            policy: one of the constants of `dthreading.session.calls`.
             timeout: how long it may wait in the replicated state; None is for ever.
             others: targets among the arguments.
             kept: called with the final answer if the wait was interrupted and `policy.interrupt_keeps` is set. The

@@ -179,7 +179,7 @@ class UserObject(Replicated):
 
     @operation(reads=True)
     def is_made(self, call: Caller) -> bool:
-        """Whether it has ever been called."""
+        """Whether it has been called since it was made or reset."""
         return bool(self.image or self.rows or self.journal)
 
     @operation

@@ -42,7 +42,11 @@ class Site:
 
     def __init__(self, name: str, address: str) -> None:
         self.name = name
-        self.address = address
+        self._address = address
+
+    @property
+    def address(self) -> str:
+        return self._address
 
     def listening(self) -> AbstractContextManager[socket.socket | None]:
         """The socket to pass to the replica; None if it binds the address itself."""

@@ -27,6 +27,11 @@ class HostSite(Site):
         super().__init__(host.name, f"{host.address}:{PORT}")
         self.host = host
 
+    @property
+    def address(self) -> str:
+        """It follows a host that is moved."""
+        return f"{self.host.address}:{PORT}"
+
     def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
         return keeper.start(self.host.command(*command), **options)
 

@@ -7,7 +7,8 @@ Each call is atomic, and a waiting call goes on when its guard holds. `@at` meth
 from __future__ import annotations
 
 import pickle
-import pkgutil
+from importlib import import_module
+from operator import attrgetter
 from typing import Any, Final
 
 from dthreading.testing.history.models.model import Answers, Model
@@ -47,7 +48,8 @@ class Replicated(Model):
     def __init__(self, name: str, given: Any = (), named: Any = ()) -> None:
         super().__init__()
         if name not in CLASSES:
-            CLASSES[name] = plain_class(pkgutil.resolve_name(name))
+            module, _, inner = name.partition(":")  # `pkgutil.resolve_name` refuses a module such as "my-app"
+            CLASSES[name] = plain_class(attrgetter(inner)(import_module(module)))
         self._cls = CLASSES[name]
         self._instance = self._cls(*given, **dict(named))
         self._left = marked(self._cls, "left")
