@@ -101,7 +101,7 @@ class Parts:
                 encoding = self.spent[PARTS[2]]
                 began = time.thread_time()
                 for source, body in words:
-                    self._replicas[to].peer_said(source, codec.decode(body))
+                    self._replicas[to].on_peer_message(source, codec.decode(body))
                 answers, said = self._take(to)
                 if part is not None:
                     self.spent[part] += time.thread_time() - began - (self.spent[PARTS[2]] - encoding)
@@ -117,7 +117,7 @@ class Parts:
             encoding = spent[PARTS[2]]
             began = now()
             for body in self._decoder.feed(data):
-                self._replicas[LEADER].client_said(CONNECTION, decode(body), body)  # type: ignore[arg-type]
+                self._replicas[LEADER].on_client_message(CONNECTION, decode(body), body)  # type: ignore[arg-type]
             flying, replies = self._take(LEADER)
             spent[PARTS[1]] += now() - began - (spent[PARTS[2]] - encoding)
             replies += self._settle(flying)

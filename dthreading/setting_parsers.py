@@ -7,7 +7,7 @@ from typing import Any
 
 from dthreading.wire.identity import Certificates
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.text import absolute, is_numeric, path_meant
+from dthreading.wire.text import absolute, is_numeric, suggested_unix_address
 
 __all__ = ["certificates", "nameservers", "namespace", "seconds", "servers"]
 
@@ -28,7 +28,7 @@ def servers(name: str, value: str | None) -> tuple[str, ...]:
         raise ValueError(f"{name} is set and empty: name the servers, or leave it out for the embedded local group")
     servers = tuple(part.strip() for part in value.split(","))
     for server in servers:
-        if meant := path_meant(server):
+        if meant := suggested_unix_address(server):
             raise ValueError(f"{name} {value!r}: {server!r} is a path: write {meant}")
         if not server or (not server.startswith("unix:/") and not _is_name(server) and not _is_address(server)):
             raise ValueError(f"{name} {value!r}: {server!r} is not host:port, unix:/path or a DNS name")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import dthreading
 import replicas
 from replicas.daemon.distribution import foreign_package, version
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -48,7 +48,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _offline(chosen) if chosen.is_offline else _serve(chosen)
     except options.BadOptions as error:
         return _refuse(str(error), to_stdout=chosen.embedded)
-    except CannotGoOn as error:
+    except FatalError as error:
         return _refuse(str(error), error.code, to_stdout=chosen.embedded)
     except KeyboardInterrupt:  # before the loop handles signals, or in an offline command
         return _refuse("interrupted", INTERRUPTED if chosen.is_offline else ExitCode.STOPPED)
@@ -60,7 +60,7 @@ def _serve(chosen: Options) -> int:
 
     try:
         return lifecycle.run(chosen)
-    except CannotGoOn as error:
+    except FatalError as error:
         if chosen.embedded or error.code in {ExitCode.REFUSED, ExitCode.TAKEN}:
             raise
         log.error("%s", error)  # as a log line with a time: a running replica failed, not a command
@@ -75,7 +75,7 @@ def _install(verb: str, *words: str) -> int:
         command.run(verb, words)
     except BadOptions as error:
         return _refuse(str(error))
-    except CannotGoOn as error:
+    except FatalError as error:
         return _refuse(str(error), error.code)
     except KeyboardInterrupt:
         return _refuse("interrupted; it can be given again", INTERRUPTED)

@@ -19,7 +19,7 @@ from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
 from dthreading.wire.backup_format import BackupChecker
 from dthreading.wire.platforms import BINARY
-from dthreading.wire.private_files import give
+from dthreading.wire.private_files import chown_to_folder_owner
 
 __all__ = ["add_parser"]
 
@@ -47,7 +47,7 @@ def _run(arguments: argparse.Namespace) -> int:
     answers = ask_all(settings)
     for answer in most_current_first(answers):
         try:
-            slot, size = admin_client.converse(settings, answer["asked"], lambda ask: _fetch(ask, path))
+            slot, size = admin_client.with_connection(settings, answer["asked"], lambda ask: _fetch(ask, path))
         except (OSError, DThreadingError) as error:
             print_error(f"{answer['address']} gave no backup: {NoAnswer.of(answer['address'], error).reason}")
             continue
@@ -86,7 +86,7 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
         with _writing(path):
             file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
-            give(file, aside.absolute().parent)
+            chown_to_folder_owner(file, aside.absolute().parent)
             while part:
                 with _writing(path):
                     _write(file, part)

@@ -20,7 +20,7 @@ from dthreading.commands.lookup import add_projects, described, place_of
 from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
 from dthreading.config import Settings
-from dthreading.wire.deadlocks import in_words
+from dthreading.wire.deadlocks import format_deadlock
 
 __all__ = ["add_parser"]
 
@@ -124,7 +124,7 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     totals = "".join(f"  {what} {count}" for what, count in overview["totals"].items())
     lines = [(BOLD, f"{_clock(overview['at'])}  group {overview['group']}{totals}")]
     for deadlock in overview["deadlocks"]:
-        head, *waits = in_words(deadlock)
+        head, *waits = format_deadlock(deadlock)
         lines += [(RED, f"Deadlock: {head}"), *((PLAIN, f"  {wait}") for wait in waits)]
     lines += [(YELLOW, worry) for worry in overview["worries"]]
     for silent in overview["endangered"]:

@@ -65,7 +65,7 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
             trace.add(ask("trace", entry["namespace"], entry["name"]))
 
     try:
-        admin_client.converse(settings, server, follow)
+        admin_client.with_connection(settings, server, follow)
     except (OSError, DThreadingError) as error:
         trouble = NoAnswer.of(server, error)
     if trace is not None:

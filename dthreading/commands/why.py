@@ -17,7 +17,7 @@ from dthreading.commands.lookup import add_name, described, find_one
 from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.questions import NoAnswer, ask_one, settings_of
 from dthreading.config import Settings
-from dthreading.wire.deadlocks import ShownDeadlock, in_words
+from dthreading.wire.deadlocks import ShownDeadlock, format_deadlock
 from dthreading.wire.limits import PLACES_SHOWN
 from dthreading.wire.listing import chain_of, holders_of
 
@@ -106,7 +106,7 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
     if not deadlocks and len(set(places)) < len(places):
         yield "  That is a circle: a deadlock, unless a timeout or another thread ends it"
     for deadlock in deadlocks:
-        head, *waits = in_words(deadlock)
+        head, *waits = format_deadlock(deadlock)
         yield f"  That is a deadlock: {head}"
         yield from (f"    {line}" for line in waits)
     for number, waiter in enumerate(entry["waiters"], 1):

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from dthreading.wire.identity import Identity
     from dthreading.wire.tls_channel import Channel
 
-__all__ = ["FINAL", "ask_any", "ask_server", "converse", "meet"]
+__all__ = ["FINAL", "ask_any", "ask_server", "meet", "with_connection"]
 
 TIMEOUT_S: Final = 5.0
 """The timeout of each socket operation: how long an operator waits for a replica that hangs."""
@@ -81,10 +81,10 @@ def ask_server(
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-    return converse(settings, server, lambda ask: ask(question, *arguments), timeout_s)
+    return with_connection(settings, server, lambda ask: ask(question, *arguments), timeout_s)
 
 
-def converse(
+def with_connection(
     settings: Settings, server: str, speak: Callable[[Callable[..., Any]], T], timeout_s: float = TIMEOUT_S
 ) -> T:
     """Calls `speak` with a function that sends one query and returns its answer, all on one connection.
@@ -152,7 +152,7 @@ class _Connection:
         self._decoder = FrameDecoder()
         self._bodies: list[bytes] = []
         self._tls = self._start_tls(identity, endpoint.host) if endpoint.encrypted else None
-        self.welcome = self._shake_hands(Connector(role, identity, os.urandom(16)))
+        self.welcome = self._handshake(Connector(role, identity, os.urandom(16)))
 
     def ask(self, question: str, *arguments: Any) -> Any:
         """Sends one query, and returns its answer."""
@@ -165,13 +165,13 @@ class _Connection:
 
         channel = tls_channel.dial(identity, host)
         channel.decrypt(b"")
-        self._stream.sendall(channel.leaving())
+        self._stream.sendall(channel.pending_output())
         while not channel.established:
             channel.decrypt(self._receive())
-            self._stream.sendall(channel.leaving())
+            self._stream.sendall(channel.pending_output())
         return channel
 
-    def _shake_hands(self, connector: Connector) -> Welcome:
+    def _handshake(self, connector: Connector) -> Welcome:
         self._send(connector.hello(self._binding()))
         challenge = self._next_message()
         if not isinstance(challenge, Challenge | BoundChallenge):
@@ -179,7 +179,7 @@ class _Connection:
         try:
             self._send(connector.challenged(challenge))
         except NotAuthenticated as error:
-            self._send(connector.parting(error))
+            self._send(connector.rejection(error))
             raise
         return self._expect(Welcome)
 

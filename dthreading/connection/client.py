@@ -31,7 +31,7 @@ from dthreading.session.calls import Answer, CallPolicy, PendingCall, Question, 
 from dthreading.session.core import ClientSession
 from dthreading.session.endings import OnLost
 from dthreading.session.lease import State
-from dthreading.session.retry_policy import Deadline, Fate, lost_by, when_late, when_lost
+from dthreading.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
 from dthreading.wire.messages import Status
 from dthreading.wire.module_names import readable
 from dthreading.wire.platforms import IS_LINUX
@@ -92,7 +92,7 @@ class Client:
         self._clock = _clock_for(settings)
         self._service = Service(settings, _label(), self._clock, threaded=threaded)
         self._inner: Client | None = None
-        """For calls made inside a turn of the service thread: see `_stand_in`."""
+        """For calls made inside a turn of the service thread: see `_inner_client`."""
         self._burst = 0
         self._burst_until = 0.0
 
@@ -132,7 +132,7 @@ class Client:
         if (service.ident == _get_ident() or service.starting) and service.is_served_here():
             if policy.silent and not others:
                 return self._send_unwaited(target, operation, arguments, policy)
-            stand_in = self._stand_in()
+            stand_in = self._inner_client()
             if stand_in is not self:
                 for close in list(service.closers):
                     close()  # nobody would answer a recall while this thread waits
@@ -236,7 +236,7 @@ class Client:
 
     # --- for locks that stay in this process (`keep_protocol`)
 
-    def keeps_in(self) -> ClientSession | None:
+    def session_for_keeping(self) -> ClientSession | None:
         """The session in which a lock may be kept. None: keeping is disabled, or no thread could give a lock back."""
         service = self._service
         return service.session if self.settings.keep_locks and service.threaded and not self.closed else None
@@ -249,7 +249,7 @@ class Client:
         """Waits until another thread releases `wake`, for `seconds` at most."""
         wake.acquire(True, seconds)
 
-    def give_way(self) -> None:
+    def yield_to_threads(self) -> None:
         """Lets other threads run."""
         sleep(GIVE_WAY_S)
 
@@ -265,7 +265,7 @@ class Client:
         self._service.wake()
         return Answer(None, self.session)
 
-    def _stand_in(self) -> Client:
+    def _inner_client(self) -> Client:
         """The client for all other such calls: an inner one with its own session and connection, which this thread
         serves while it waits.
         """
@@ -311,7 +311,7 @@ class Client:
             return
         written = link.written
         if not link.flush() and link.broken is None:
-            reader.step_aside(link, service.wake)
+            reader.release_outer_role(link, service.wake)
             if not call.wake.acquire(True, STUCK_S):
                 link.check_stuck(written)
         if link.broken is not None or link.unsent:
@@ -350,13 +350,13 @@ class Client:
         assert deadline is not None
         session = call.session
         match when_late(call, over=session is not None and not self._service.holds(session)):
-            case Fate.LOST:
-                raise lost_by(call)
-            case Fate.UNREACHABLE:
+            case NextStep.LOST:
+                raise lost_error(call)
+            case NextStep.UNREACHABLE:
                 raise self._unreachable(str(call))
-            case Fate.STAY:
+            case NextStep.STAY:
                 return self._wait(call, None)
-            case Fate.LEAVE:
+            case NextStep.LEAVE:
                 self._service.abandon(call)
                 return False
         self._service.withdraw(call)
@@ -372,14 +372,14 @@ class Client:
     def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
         """As `_failure`, for a call whose session has ended."""
         assert call.session is not None or not call.sent
-        fate = when_lost(call, late=deadline is not None and deadline.left(call, self._clock()) <= 0)
-        if fate is Fate.LOST:
-            return lost_by(call)
+        next_step = when_lost(call, late=deadline is not None and deadline.left(call, self._clock()) <= 0)
+        if next_step is NextStep.LOST:
+            return lost_error(call)
         if self.closed:
             return GroupUnreachable(CLOSED)
-        if fate is Fate.AGAIN:
+        if next_step is NextStep.AGAIN:
             return _AGAIN
-        if fate is Fate.UNREACHABLE:
+        if next_step is NextStep.UNREACHABLE:
             return self._unreachable(str(call))
         return from_wire(call.policy.expired, "") if call.policy.expired else None
 

@@ -55,7 +55,7 @@ def _waits(
     calls: list[tuple[PendingCall, list[FrameType], bool]] = []
     if (blocked := long_waits.endless.get(thread if task is None else task.get_loop())) is not None:
         call, caller = blocked
-        if not thread_ids.is_errand(frames := list(thread_ids.frames_of(caller, innermost))):
+        if not thread_ids.is_delegated_call(frames := list(thread_ids.frames_of(caller, innermost))):
             calls.append((call, frames, task is None))
     if task is not None:
         from dthreading.connection.task_waits import endless_calls  # noqa: PLC0415 - imports asyncio

@@ -340,7 +340,7 @@ class Dialer:
         if cluster or not self.cluster:  # a replica that has lost its disk knows no members
             self._route.told(link.welcome.servers)
         self._route.leads(link.welcome.leader)
-        if self._route.at_first and self._route.should_move(self._finder.name, link.peer, now):
+        if self._route.is_first_attempt and self._route.should_move(self._finder.name, link.peer, now):
             # A session opened here would move at once. Only on the first attempt: two replicas may each name the other.
             self.drop(session, now, "the leader is elsewhere", failed=False)
             return
@@ -394,14 +394,14 @@ class Dialer:
         """Records the error. If retrying is pointless, fails the calls that wait for a session to open."""
         self.trouble = error
         if isinstance(error, REJECTIONS | ProtocolError):
-            hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_a_stranger(error))
+            hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_another_program(error))
             if hopeless and session is not None:
                 session.refuse(error)
 
-    def _may_be_a_stranger(self, error: DThreadingError) -> bool:
+    def _may_be_another_program(self, error: DThreadingError) -> bool:
         """Whether the rejection may come from another program at that address. A mismatched secret at the first contact
         means that ours is wrong; not so once it has worked, or if the address was unreachable a moment ago.
         """
         if isinstance(error, NotAuthenticated):
-            return bool(self.cluster) or self._route.was_away(self._finder.name)
+            return bool(self.cluster) or self._route.was_unreachable(self._finder.name)
         return isinstance(error, ProtocolError) or (isinstance(error, WrongGroup) and bool(self.cluster))

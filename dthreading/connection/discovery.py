@@ -95,7 +95,7 @@ class Finder:
         if self._looking_up:
             endpoint = self._awaited_result(now)
         else:
-            if self.route.begins:
+            if self.route.is_before_first_attempt:
                 self._look_at = dict.fromkeys(self._look_at, now)
             self.look_again(now)
             self.name = self.route.next(now)

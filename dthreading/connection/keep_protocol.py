@@ -35,7 +35,7 @@ KEPT_MAX: Final = 100
 
 
 class KeepProtocol:
-    """One lock, from the request to keep it until it has gone back. `look` is a duty of the service thread."""
+    """One lock, from the request to keep it until it has gone back. `step` is a duty of the service thread."""
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
         self.fence = 0
@@ -80,7 +80,7 @@ class KeepProtocol:
         if self.clock() < self._trusted_until + TRUST_S:
             # Yield the GIL: busy threads would starve the service thread, and delay a recall, for many switch
             # intervals.
-            self._client.give_way()
+            self._client.yield_to_threads()
         until = self.clock() + TRUST_S
         if self._session.runs(until) and os.getpid() == self._pid and not self._service.is_served_here():
             self._trusted_until = until
@@ -109,7 +109,7 @@ class KeepProtocol:
 
     # --- the service thread
 
-    def look(self, now: float) -> float | None:
+    def step(self, now: float) -> float | None:
         """Advances the protocol. Returns when to be called again; None: keeping has ended."""
         session, dialer, call = self._session, self._service.dialer, self._call
         # A recall may have been lost with a connection.

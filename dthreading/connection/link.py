@@ -209,7 +209,7 @@ class Link:
 
     # --- the service thread ---
 
-    def hurry(self) -> None:
+    def send_delayed(self) -> None:
         """Sends at once what was written with `NO_HURRY`."""
         if self.socket.family != AF_UNIX and self._is_ours():
             with contextlib.suppress(OSError):  # the connection has ended
@@ -284,18 +284,18 @@ class Link:
             if self.welcome is not None:
                 messages.append(message)
             else:
-                self._shake_hands(message)
+                self._handshake(message)
         if self._decoder.broken is not None:
             raise ProtocolError(self._decoder.broken)
         return messages
 
-    def _shake_hands(self, message: Message) -> None:
+    def _handshake(self, message: Message) -> None:
         match message:
             case Challenge() | BoundChallenge() if not self._connector.satisfied:
                 try:
                     self._send(self._connector.challenged(message))
                 except NotAuthenticated as error:
-                    self._send(self._connector.parting(error))
+                    self._send(self._connector.rejection(error))
                     raise
             case Welcome() if self._connector.satisfied:  # or an impostor could skip the challenge
                 self.welcome = message

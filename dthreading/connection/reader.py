@@ -23,7 +23,7 @@ from dthreading.connection.link import STUCK_S
 from dthreading.connection.os_calls import NEVER
 from dthreading.connection.os_calls import poll as new_poll
 from dthreading.errors import ProtocolError
-from dthreading.wire.codec import decode_undisturbed
+from dthreading.wire.codec import decode_signal_safe
 from dthreading.wire.messages import Message, Reply
 from dthreading.wire.platforms import POLLIN
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from dthreading.session.calls import PendingCall
     from dthreading.session.core import ClientSession
 
-__all__ = ["LINGER_S", "Reader", "give_up", "read_own", "step_aside"]
+__all__ = ["LINGER_S", "Reader", "give_up", "read_own", "release_outer_role"]
 
 LINGER_S: Final = 0.05
 """How long the service thread leaves an idle connection to callers. A call within this time of the last is cheap, and
@@ -78,7 +78,7 @@ def read_own(
     if role.ours:
         return False
     if role.is_mine():
-        step_aside(link, wake)
+        release_outer_role(link, wake)
     if not call.sent:  # only the service thread can settle it, and it signals through the lock
         return False
     now = clock()
@@ -148,7 +148,7 @@ def _take(link: Link, call: PendingCall, clock: Callable[[], float]) -> None:
     assert session is not None
     for body in link.receive():
         try:
-            message: Message | None = decode_undisturbed(body)
+            message: Message | None = decode_signal_safe(body)
         except ProtocolError:
             message = None  # the service thread gets the same error, and handles it
         if type(message) is Reply:
@@ -175,7 +175,7 @@ def _leave(link: Link, call: PendingCall) -> None:
     call.reading = None
 
 
-def step_aside(link: Link, wake: Callable[[], None]) -> None:
+def release_outer_role(link: Link, wake: Callable[[], None]) -> None:
     """Releases the role if the calling thread has it in an outer call, which cannot continue until this one is done.
     That is safe only while the outer call is in or near its poll; otherwise the connection is marked as broken.
     """
@@ -216,7 +216,7 @@ class Reader:
         """When callers were last seen to make progress."""
 
     def reads(self, link: Link, session: ClientSession | None, now: float) -> bool:
-        """Whether the service thread reads now. If not, it checks again at `look_at`."""
+        """Whether the service thread reads now. If not, it checks again at `next_check_at`."""
         role = link.role
         if role.ours:
             return True
@@ -224,22 +224,22 @@ class Reader:
         if role.turns != self._turns:
             self._turns, self._since = role.turns, now
         if (waiting or now < self._crowded_until or now - self._since >= LINGER_S) and role.take():
-            link.hurry()  # a caller may have left data for a next call that never came
+            link.send_delayed()  # a caller may have left data for a next call that never came
             if waiting > 1:
-                self.crowd(now)
+                self.note_contention(now)
             return True
         if now - self._since >= STUCK_S:
             link.broken = link.broken or "a thread did not come back from reading"
         return False
 
-    def crowd(self, now: float) -> None:
+    def note_contention(self, now: float) -> None:
         """Notes contention: a caller has read others' answers, or has left while several are waiting."""
         if now >= self._crowded_until:
             soon = now - self._crowded_until < self._crowd_s
             self._crowd_s = min(2 * self._crowd_s, CROWD_S_MAX) if soon else CROWD_S
             self._crowded_until = now + self._crowd_s
 
-    def look_at(self, now: float) -> float:
+    def next_check_at(self, now: float) -> float:
         """When to check again whether a caller is reading."""
         due = self._since + LINGER_S
         return due if due > now else now + LINGER_S

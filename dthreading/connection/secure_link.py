@@ -100,7 +100,7 @@ class SecureLink(Link):
 
     def _continue_handshake(self) -> None:
         """Continues the TLS handshake, and starts ours when that is done."""
-        self.unsent += self._channel.leaving()
+        self.unsent += self._channel.pending_output()
         self._write_unsent()
         if self._channel.established:
             self._greeted = True

@@ -56,12 +56,12 @@ class Route:
         self.dial_at = 0.0
 
     @property
-    def begins(self) -> bool:
+    def is_before_first_attempt(self) -> bool:
         """Whether no server was dialed since the last connection."""
         return self._tried == 0
 
     @property
-    def at_first(self) -> bool:
+    def is_first_attempt(self) -> bool:
         """Whether exactly one was."""
         return self._tried == 1
 
@@ -117,7 +117,7 @@ class Route:
         count, refusing = len(self._servers), len(self._refusing.intersection(self._servers))
         return refusing == count or (self._tried >= count and (by_group or 2 * refusing > count))
 
-    def was_away(self, server: str) -> bool:
+    def was_unreachable(self, server: str) -> bool:
         """Whether the server was unreachable at some time since the last connection."""
         return server in self._away
 

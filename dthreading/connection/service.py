@@ -6,7 +6,7 @@ caller by releasing that caller's lock. It sleeps until the next deadline: an id
 once a second to check on a replica on another machine. The decisions are in `session`, `dialer` and `reader`.
 
 At interpreter shutdown no thread can be started, or all but one are frozen. Callers then take the turns themselves
-(`serve`), as they do for calls that are made inside the service thread (see `Client._stand_in`).
+(`serve`), as they do for calls that are made inside the service thread (see `Client._inner_client`).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from dthreading.connection.session_events import Reporter
 from dthreading.connection.unused_objects import UnusedObjects
 from dthreading.connection.waker import Waker
 from dthreading.errors import GroupUnreachable
-from dthreading.session.calls import Carrier, PendingCall, Target
+from dthreading.session.calls import CallSession, PendingCall, Target
 from dthreading.session.core import ClientSession
 from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.processes import fresh_nonce
@@ -123,7 +123,7 @@ class Service:
         self.turning = False
         """Whether that thread is inside `turn`, which is not reentrant."""
         self.inner_turn: Callable[[], None] | None = None
-        """Called once a turn if an inner client shares this thread: see `Client._stand_in`."""
+        """Called once a turn if an inner client shares this thread: see `Client._inner_client`."""
         self.ended = _thread.allocate_lock()
         """Released when the thread exits."""
         self.ended.acquire()
@@ -182,7 +182,7 @@ class Service:
         self.start()
         self.wake()
 
-    def holds(self, session: Carrier) -> bool:
+    def holds(self, session: CallSession) -> bool:
         """Whether the session's grants are still valid. If its lease is in doubt, waits for the group's answer."""
         if session.runs(self._clock()):
             return True
@@ -316,7 +316,7 @@ class Service:
         if link is not None:
             reads = self._reader.reads(link, session, now)
             if not reads:
-                most_s = min(most_s, self._reader.look_at(now) - now)
+                most_s = min(most_s, self._reader.next_check_at(now) - now)
             events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
@@ -329,7 +329,7 @@ class Service:
         known = len(self._news)
         self.dialer.catch_up(session, self._clock)
         if len(self._news) > known:
-            self._reader.crowd(now)
+            self._reader.note_contention(now)
         if session is not None:
             session.tick(now)
             if self.duties:
@@ -469,7 +469,7 @@ class Service:
         calls = session.unconfirmed
         if not calls or not self.threaded or self.is_served_here():
             return
-        self._request(self._reader.crowd, self._clock())  # makes the service thread read now
+        self._request(self._reader.note_contention, self._clock())  # makes the service thread read now
         until = self._clock() + self._settings.lease
         while not all(call.settled for call in calls) and self._clock() < until:
             self._sleep(CONFIRM_S)

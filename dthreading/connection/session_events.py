@@ -76,14 +76,14 @@ class Reporter:
             return
         self._session, self._known = session, state
         if state is State.JEOPARDY:
-            self._log_jeopardy = logger.warning if self._is_at_stake(session) else logger.info
+            self._log_jeopardy = logger.warning if self._has_state_to_lose(session) else logger.info
             self._log_jeopardy(
                 "session %d is in jeopardy: no replica has acknowledged a keepalive for half a lease (%g s)%s",
                 session.id, self._settings.lease, self._in_use(session),
             )  # fmt: skip
         elif state is State.CONNECTED and known is State.JEOPARDY:
             self._log_jeopardy("session %d is safe again", session.id)
-        elif state is State.LOST and not self._is_at_stake(session):
+        elif state is State.LOST and not self._has_state_to_lose(session):
             logger.info("session %d is over, and held nothing: %s", session.id, session.why_over)
         elif state is State.LOST:
             try:
@@ -105,7 +105,7 @@ class Reporter:
             if call.is_copy and call.session is not None:
                 self._call_on_lost(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
-    def _is_at_stake(self, session: ClientSession) -> bool:
+    def _has_state_to_lose(self, session: ClientSession) -> bool:
         """Whether the session's end loses anything, or the user has set `on_lost`. Private objects end with the
         session, and what users' classes keep for it is unknown here.
         """

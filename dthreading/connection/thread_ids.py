@@ -30,8 +30,8 @@ __all__ = [
     "coroutines_of",
     "frames_in",
     "frames_of",
+    "is_delegated_call",
     "is_entering",
-    "is_errand",
     "locate",
     "new_token",
     "places",
@@ -40,7 +40,7 @@ __all__ = [
     "task_of",
     "thread_token",
     "token_of",
-    "token_of_anybody",
+    "token_of_unknown_holder",
 ]  # fmt: skip
 
 PLACES_MAX: Final = 8
@@ -109,7 +109,7 @@ def token_of(ident: int) -> int:
         reserved = _reserved.setdefault(ident, next(_tokens))  # then check again: it may just have taken its own
 
 
-def token_of_anybody() -> int:
+def token_of_unknown_holder() -> int:
     """A token for an unknown holder: the caller's if it is the program's only thread, else a new one."""
     theirs = [thread for thread in threading.enumerate() if not thread.name.startswith("dthreading-")]
     return thread_token() if len(theirs) == 1 else new_token()
@@ -182,7 +182,7 @@ def is_entering(frames: Iterable[FrameType]) -> bool:
     return any(frame.f_code.co_name in {"__enter__", "__aenter__"} for frame in itertools.takewhile(_is_ours, frames))
 
 
-def is_errand(frames: Iterable[FrameType]) -> bool:
+def is_delegated_call(frames: Iterable[FrameType]) -> bool:
     """Whether a pool thread makes this single call on behalf of another, as in `to_thread(lock.acquire)`. It is then
     not the thread that will release.
     """

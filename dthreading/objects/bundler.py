@@ -37,7 +37,7 @@ from dthreading.objects.source import (
     registered_with,
     set_up_of,
 )
-from dthreading.objects.stripped_source import SHARED, annotated, is_everywhere, is_own, strip
+from dthreading.objects.stripped_source import SHARED, annotated, is_on_every_host, is_own, strip
 from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
 from dthreading.primitives.proxy import Proxy
 from dthreading.wire.classes import marks
@@ -46,7 +46,7 @@ from dthreading.wire.classes.program import READY, Origin, Part, Program
 from dthreading.wire.classes.syntax_trees import Refusal, plain
 from dthreading.wire.module_names import module_name
 
-__all__ = ["NotYet", "Packed", "pack", "plain_class"]
+__all__ = ["ForwardReference", "Packed", "pack", "plain_class"]
 
 PLAIN: Final = "__plain__"
 """The attribute in which a replicated class keeps the undecorated class."""
@@ -63,7 +63,7 @@ _PUBLIC_MODULES: Final = (
 """The modules in which a function or class is looked for first: its `__module__` differs between versions of Python."""
 
 
-class NotYet(Refusal):
+class ForwardReference(Refusal):
     """The class uses something that its module defines further down."""
 
 
@@ -218,7 +218,7 @@ class _Bundler:
         name = use.name
         if name not in where.names:
             if not hasattr(builtins, name):
-                raise NotYet(f"{where.own} uses {name}, which is not there yet: define it above", use.line)
+                raise ForwardReference(f"{where.own} uses {name}, which is not there yet: define it above", use.line)
             return
         value = plain_class(where.names[name])
         known = self._bound.get((where.module, name), value)
@@ -334,7 +334,7 @@ class _Bundler:
                 self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
 
     def _imports(self, module: str) -> None:
-        self.needs_packages |= not is_everywhere(module)
+        self.needs_packages |= not is_on_every_host(module)
 
     def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
         self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], expression))
@@ -477,7 +477,7 @@ def _is_hidden(made: Any, name: str, where: _Where) -> bool:
 def _is_typed(cls: type, names: dict[str, Any]) -> bool:
     """Whether a third-party package took part in making the class, and may have read its annotations."""
     modules = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
-    foreign = [one for one in modules if not is_everywhere(one)]
+    foreign = [one for one in modules if not is_on_every_host(one)]
     return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn
 
 from dthreading.errors import ClassMismatch
 from dthreading.objects import registration
-from dthreading.objects.bundler import PLAIN, NotYet
+from dthreading.objects.bundler import PLAIN, ForwardReference
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
 from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of these objects
@@ -75,7 +75,7 @@ class Shared(Proxy):
         self._shared_given = arguments, named
         try:
             described = self._shared_known.described(arguments, named)
-        except NotYet:
+        except ForwardReference:
             described = ()
         if name is None:
             self._proxy_init(None, *described)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dthreading.objects.source import assigned_names
 
-__all__ = ["SHARED", "annotated", "is_everywhere", "is_own", "strip"]
+__all__ = ["SHARED", "annotated", "is_on_every_host", "is_own", "strip"]
 
 SHARED: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
@@ -76,7 +76,7 @@ def _locals_of(statement: ast.AST) -> frozenset[str]:
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
 
 
-def is_everywhere(module: str) -> bool:
+def is_on_every_host(module: str) -> bool:
     """Whether every host has this module: it is part of Python or of dthreading."""
     package = module.partition(".")[0]
     return package in sys.stdlib_module_names or package == "dthreading"
@@ -84,7 +84,7 @@ def is_everywhere(module: str) -> bool:
 
 def is_own(module: Any, names: dict[str, Any]) -> bool:
     """Whether a module is the user's: neither Python's nor installed, unless the class is installed with it."""
-    if not isinstance(module, ModuleType) or is_everywhere(module.__name__):
+    if not isinstance(module, ModuleType) or is_on_every_host(module.__name__):
         return False
     is_installed = "-packages" in (getattr(module, "__file__", None) or "-packages")
     return not is_installed or module.__name__.partition(".")[0] == str(names.get("__name__")).partition(".")[0]

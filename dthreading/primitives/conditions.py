@@ -55,7 +55,7 @@ class Condition(Proxy):
         self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local))
         if isinstance(self, local.Local):
             private: Any = self
-            private._local_over(lock)
+            private._local_bind_lock(lock)
             return
         named = self._proxy_named.of_lock()
         if lock is None:

@@ -3,8 +3,8 @@
 
 Python runs a signal handler when a function begins, when a loop turns, and after a call; not inside C code that does
 not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor between the grant and the assignment in
-`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of `in_one_step`
-or `exhaust`.
+`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of
+`run_uninterrupted` or `exhaust`.
 
 Also relied on, where they are used:
 
@@ -30,7 +30,7 @@ __all__ = [
     "Holder",
     "exhaust",
     "holder_of",
-    "in_one_step",
+    "run_uninterrupted",
     "wait_for_exits",
 ]
 
@@ -38,7 +38,7 @@ CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
 
 
-def in_one_step(steps: Iterable[Callable[[], Any]], results: Any) -> None:
+def run_uninterrupted(steps: Iterable[Callable[[], Any]], results: Any) -> None:
     """Calls these C functions and appends their results to `results`. No interrupt can come between the calls."""
     results.extend(map(operator.call, steps))
 

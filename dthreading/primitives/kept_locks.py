@@ -85,17 +85,20 @@ class Kept(KeepProtocol):
         """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
         if not record.count_use():
             return
-        record.count_anew()
+        record.reset_use_count()
         client: object = runtime.client()  # the client of `dthreading.testing.local` keeps nothing
         if not isinstance(client, runtime.Client) or pin.target.lifetime == Lifetime.PRIVATE:
             return
         since, record.counted_since = record.counted_since, client._clock()  # noqa: SLF001 - the lease's clock
-        if record.counted_since - since <= record.uses_needed * GAP_S and (session := client.keeps_in()) is not None:
-            client.add_duty(cls(client, session, record, pin).look)
+        if (
+            record.counted_since - since <= record.uses_needed * GAP_S
+            and (session := client.session_for_keeping()) is not None
+        ):
+            client.add_duty(cls(client, session, record, pin).step)
 
     # --- what locks and semaphores differ in
 
-    def _verdict_on(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
         """The turns of this line that hold the object, the argument for `give_back`, and the holds to record."""
         raise NotImplementedError
 
@@ -128,8 +131,8 @@ class Kept(KeepProtocol):
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: the line has closed, and it is this thread's turn to ask the group. It calls `step_out`
-        once it has asked, so that the waiters keep their order.
+        """As `acquire`. None: the line has closed, and it is this thread's turn to ask the group. It calls
+        `remove_turn` once it has asked, so that the waiters keep their order.
         """
         line = self._line
         if not turn[2] and (not blocking or timeout == 0) and self._is_full():
@@ -180,12 +183,12 @@ class Kept(KeepProtocol):
         """As `release`, for a turn from `holder`. False: the hold has passed to the group, and is released there."""
         if self.clock() >= self._trusted_until:
             self._renew()
-        has_left = self.step_out(turn)
+        has_left = self.remove_turn(turn)
         if has_left and not self.is_closed:
             return True
         return not self.hands_over(turn) and has_left
 
-    def step_out(self, turn: Turn) -> bool:
+    def remove_turn(self, turn: Turn) -> bool:
         """Removes the turn from the line and wakes the next. False: another thread has removed it."""
         line = self._line
         try:
@@ -214,7 +217,7 @@ class Kept(KeepProtocol):
 
     def close(self) -> None:
         self.is_closed = True
-        turns, held, unrecorded = self._verdict.decide("holder", self._verdict_on(list(self._line)))
+        turns, held, unrecorded = self._verdict.decide("holder", self._holds_in(list(self._line)))
         self._give_back(held)
         self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
         for turn in turns:
@@ -232,7 +235,7 @@ class Kept(KeepProtocol):
         return self._record.kept is self
 
     def _open(self) -> None:
-        self.step_out(_OPENING)
+        self.remove_turn(_OPENING)
 
     def _end(self, *, idle: bool) -> None:
         record = self._record
@@ -249,7 +252,7 @@ class KeptLock(Kept):
     _record: Holds
     _opening_s = IDLE_S
 
-    def _verdict_on(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
         thread, _, inner = line[0] if line else _OPENING
         holds = [(thread, Hold(self.fence, self._session.id, 1, inner=inner))] if thread else []
         return line[: inner + 1], thread, iter(holds)
@@ -268,7 +271,7 @@ class KeptSemaphore(Kept):
     _record: Taken
     _opening_s = OPENING_S
 
-    def _verdict_on(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
         turns = line[: 1 if _OPENING in line else self._places]
         permits = [(thread, self._session.id) for thread, _, _ in turns if thread]
         return turns, len(permits), iter(permits)
@@ -321,14 +324,14 @@ class Keepable(WithBlock, Proxy):
             if granted is not None:
                 return granted
             if outer:
-                kept.step_out(turn)
+                kept.remove_turn(turn)
                 return self.acquire(blocking, timeout)
             if timeout > 0:
                 timeout = max(timeout - (kept.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.step_out, turn))
+            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_turn, turn))
         except BaseException:
             is_held = kept.hands_over(turn)
-            kept.step_out(turn)
+            kept.remove_turn(turn)
             if is_held:
                 self._undo_turn(kept, turn)
             raise

@@ -41,10 +41,10 @@ class Pin:
     def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
         if is_ending():
             return  # the end of the session detaches everything, and this module's globals may be gone
-        _let_go(self.target, weakref.ref(self) if is_collecting() else None)
+        _drop_or_linger(self.target, weakref.ref(self) if is_collecting() else None)
 
 
-def _let_go(target: Target, pin: Callable[[], object] | None) -> None:
+def _drop_or_linger(target: Target, pin: Callable[[], object] | None) -> None:
     if target in travelling:
         _lingering.append((monotonic(), target, pin))
     else:

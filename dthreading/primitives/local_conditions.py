@@ -28,7 +28,7 @@ from dthreading.errors import DThreadingError
 from dthreading.primitives.arguments import timeout_in_seconds
 from dthreading.primitives.conditions import Condition
 from dthreading.primitives.holds import Hold
-from dthreading.primitives.interpreter import Forwarded, exhaust, in_one_step
+from dthreading.primitives.interpreter import Forwarded, exhaust, run_uninterrupted
 from dthreading.primitives.local import Local, has_warning, share, sharing
 from dthreading.primitives.local_locks import LocalLock, LocalOwnable, LocalRLock, is_local
 from dthreading.primitives.local_monitor import BUSY_S, attach
@@ -54,7 +54,7 @@ class LocalCondition(Condition, Local, shared=Condition):
     def _local_begin(self) -> None:
         self._local = deque()
 
-    def _local_over(self, lock: Any) -> None:
+    def _local_bind_lock(self, lock: Any) -> None:
         """The last step of the constructor: binds the condition to `lock`, or to a new RLock."""
         if lock is None:
             self._lock = lock = _own_lock(self)
@@ -100,9 +100,9 @@ class LocalCondition(Condition, Local, shared=Condition):
                 raise
             except BaseException as error:  # noqa: BLE001 - it is raised once the lock is held again
                 waiter.interrupts += (error,)
-                if waiter.is_back or not waiter.begun:
+                if waiter.has_reacquired or not waiter.begun:
                     break
-        if waiter.notified and waiter.is_back:
+        if waiter.notified and waiter.has_reacquired:
             self.notify()  # it goes to somebody else
         raise waiter.interrupts[0]
 
@@ -151,7 +151,7 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
             if is_local(lock):
                 if not lock_group.is_held():
                     raise RuntimeError("cannot wait on un-acquired lock")
-                in_one_step((functools.partial(line.append, waiter), lock_group.let_go), waiter.begun)
+                run_uninterrupted((functools.partial(line.append, waiter), lock_group.let_go), waiter.begun)
         if not waiter.begun:
             return bool(follow_lock(condition).wait(waiter.left()))
     moved = waiter.answer is not None
@@ -163,7 +163,7 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
             if not moved and waiter in line and waiter.left() == 0:
                 gone: list[None] = []
                 waiter.gone = gone
-                in_one_step((functools.partial(line.remove, waiter),), gone)
+                run_uninterrupted((functools.partial(line.remove, waiter),), gone)
             if not moved and waiter not in line:
                 waiter.notified = not waiter.gone
     if moved:
@@ -241,7 +241,7 @@ class Waiter:
         return 1 if state is None else int(state[0])
 
     @property
-    def is_back(self) -> bool:
+    def has_reacquired(self) -> bool:
         """Whether it has reacquired all of them."""
         return bool(self.begun) and len(self.taken) >= self.depth
 
@@ -297,7 +297,7 @@ class LockGroup:
         if self.mutex._is_owned() or not list(takewhile(bool, map(operator.call, steps))):
             raise RuntimeError("it cannot be shared in the middle of one of its own calls")
 
-    def line_up(self, lock: Any) -> None:
+    def enqueue_waiters(self, lock: Any) -> None:
         """Queues every local waiter in the group as well."""
         waiting = [(condition, waiter) for condition in self.local_conditions() for waiter in condition._local]
         if not waiting:
@@ -315,11 +315,11 @@ class LockGroup:
             condition._local_become(other)
         for condition, waiter in waiting:
             token = token_of(waiter.ident)
-            take = functools.partial(client.begin, target, *lock._local_taking(token, waiter.depth))
+            take = functools.partial(client.begin, target, *lock._local_acquire_call(token, waiter.depth))
             wait = functools.partial(
                 client.begin, condition._proxy_target, "wait", (target, token, None), WAIT_CONDITION, (target,)
             )
-            in_one_step((take, wait), self.calls)
+            run_uninterrupted((take, wait), self.calls)
         for (_, waiter), taking, call in zip(waiting, self.calls[::2], self.calls[1::2], strict=True):
             client.end(taking)
             if not client.is_parked(call):
@@ -352,7 +352,7 @@ class GroupedOwnable(LocalOwnable):
 
     _local: LockGroup
 
-    def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:
+    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:
         """The operation that acquires the lock for a thread, with its arguments and policy."""
         raise NotImplementedError
 
@@ -364,7 +364,7 @@ class GroupedOwnable(LocalOwnable):
         lock_group.check()
         with lock_group.mutex:
             try:
-                lock_group.line_up(self)
+                lock_group.enqueue_waiters(self)
                 super()._local_move()
             finally:
                 lock_group.moved(self)
@@ -394,7 +394,7 @@ class GroupedLock(GroupedOwnable, LocalLock, shared=None):
 
     __slots__ = ()
 
-    def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:  # noqa: ARG002 - used by RLock
+    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:  # noqa: ARG002 - used by RLock
         return "acquire", (False, token), TRY_ACQUIRE
 
 
@@ -403,7 +403,7 @@ class GroupedRLock(GroupedOwnable, LocalRLock, shared=None):
 
     __slots__ = ()
 
-    def _local_taking(self, token: int, depth: int) -> tuple[Any, ...]:
+    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:
         return "acquire_restore", (token, depth), RESTORE
 
 

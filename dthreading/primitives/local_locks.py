@@ -23,7 +23,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading.connection.os_calls import monotonic
-from dthreading.connection.thread_ids import token_of, token_of_anybody
+from dthreading.connection.thread_ids import token_of, token_of_unknown_holder
 from dthreading.errors import GroupUnreachable
 from dthreading.primitives.holds import Hold, generation, is_inherited
 from dthreading.primitives.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
@@ -151,7 +151,7 @@ class LocalOwnable(Local, Ownable):
             return True
         self._proxy_generation = generation()
         self._local_seed(seed)
-        _point_exits(self, functools.partial(_leave_by, reference))
+        _point_exits(self, functools.partial(_leave_by_weakref, reference))
         return _close_free(self)
 
     def _local_inherited(self, why: object) -> None:
@@ -219,14 +219,14 @@ def _is_handed_over(lock: LocalOwnable) -> bool:
     closing, holder = lock._local_closing, _holder(lock)
     counted = closing.closed_on() == holder and closing.claim()
     if isinstance(lock, RLock):
-        _let_go(lock)
+        _release_fully(lock)
     else:
         with contextlib.suppress(RuntimeError):  # any thread may release a Lock
             lock._local_lock.release()
     return bool(counted)
 
 
-def _let_go(lock: LocalOwnable) -> None:
+def _release_fully(lock: LocalOwnable) -> None:
     """Releases the closed local RLock completely, so that its waiters go on to the group."""
     if lock._local_closing.closed_on().ident == _thread.get_ident():
         lock._local_closing.claim()
@@ -267,13 +267,13 @@ def _leave_rlock(lock: LocalOwnable, in_group: Callable[[], object]) -> None:
         if is_local(lock):
             return
         if lock._local_closing.closed_on() != before:  # the move has seen this release
-            _let_go(lock)
+            _release_fully(lock)
             return
-    _let_go(lock)
+    _release_fully(lock)
     in_group()
 
 
-def _leave_by(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
+def _leave_by_weakref(reference: weakref.ref[LocalOwnable], *error: Any) -> None:
     """`_leave` for a lock that was free at a fork. It keeps its exit functions until its first use, so they refer to it
     weakly, or they would keep it alive.
     """
@@ -330,7 +330,7 @@ def _close_held(lock: LocalOwnable) -> None:
     owner, depth = _holder(lock)
     if not depth:
         return
-    twin, token = lock._local_twin(), token_of(owner) if owner else token_of_anybody()
+    twin, token = lock._local_twin(), token_of(owner) if owner else token_of_unknown_holder()
     if isinstance(lock, RLock):
         fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, share_timeout_s())
         release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
@@ -430,7 +430,7 @@ class LocalRLock(LocalOwnable, RLock, shared=RLock):
             count, owner = self._local_lock._release_save()
             if is_local(self) or self._local_closing.closed_on().ident != owner:
                 return count, owner
-        _let_go(self)
+        _release_fully(self)
         count, fence = _shared_class(self)._release_save(self)
         return count, fence
 

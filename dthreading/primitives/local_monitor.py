@@ -233,7 +233,7 @@ class Monitored(Local):
                 monitor.close(Moved)
         return True
 
-    def _local_line_up(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
+    def _local_enqueue_waiters(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
         """Begins `wait` in the group for each evicted waiter, under that thread's token."""
         client = runtime.client()
         for sleeper in self._local._cond.evicted:
@@ -307,11 +307,11 @@ def moved_to(proxy: Any) -> Any:
             if has_warning(proxy):
                 proxy._local_first_use()
             elif moving_twin(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
-                return _InTheGroup(proxy)
+                return _SharedMethods(proxy)
         return proxy
 
 
-class _InTheGroup:
+class _SharedMethods:
     """Gives the shared class's methods to an object that does not have that class yet."""
 
     def __init__(self, proxy: Monitored) -> None:

@@ -87,7 +87,7 @@ class LocalEvent(Event, Monitored, shared=Event):
     def _local_fill(self) -> None:
         if self._local._flag:
             Event.set(self)
-        self._local_line_up((), WAIT_EVENT)
+        self._local_enqueue_waiters((), WAIT_EVENT)
 
     def _local_inherited(self, why: object) -> None:
         up = self._local._flag
@@ -243,7 +243,7 @@ class LocalBarrier(Barrier, Monitored, shared=Barrier):
     def _local_fill(self) -> None:
         if self._local.broken:
             Barrier.abort(self)
-        self._local_line_up((self._action is not None,), WAIT_BARRIER)
+        self._local_enqueue_waiters((self._action is not None,), WAIT_BARRIER)
 
     def _local_inherited(self, why: object) -> None:
         self._local = MonitoredBarrier(self._local.parties, self._action)

@@ -20,7 +20,7 @@ from dthreading.connection import runtime
 from dthreading.connection.os_calls import monotonic
 from dthreading.primitives import queue_items
 from dthreading.primitives.arguments import timeout_in_seconds
-from dthreading.primitives.interpreter import in_one_step
+from dthreading.primitives.interpreter import run_uninterrupted
 from dthreading.primitives.local import moving_twin, sharing
 from dthreading.primitives.local_monitor import Monitored, Moved, moved_to
 from dthreading.session.calls import PUT_SIMPLE
@@ -34,10 +34,10 @@ __all__ = ["LineQueue"]
 _NOTHING: Final = object()
 
 
-def pour(items: deque[Any], into: list[Any] | deque[Any]) -> None:
+def move_all(items: deque[Any], into: list[Any] | deque[Any]) -> None:
     """Moves all items atomically, so that an interrupt loses none."""
     with contextlib.suppress(IndexError):
-        in_one_step(repeat(items.popleft), into)
+        run_uninterrupted(repeat(items.popleft), into)
 
 
 class Line:
@@ -127,7 +127,7 @@ class LineQueue(Monitored):
         if line.waiting:
             line.wake()
         if line.closed is not None and _takes_back(self, line, item):
-            _elsewhere(self, line).put(item)
+            _retry_target(self, line).put(item)
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
         line, seconds = self._local, None
@@ -151,7 +151,7 @@ class LineQueue(Monitored):
     def qsize(self) -> int:
         line = self._local
         size = len(line.items)
-        return size if line.closed is None else int(_elsewhere(self, line).qsize())
+        return size if line.closed is None else int(_retry_target(self, line).qsize())
 
     def _peek(self, operation: str) -> Any:
         return self.qsize() if operation == "qsize" else super()._peek(operation)
@@ -171,14 +171,14 @@ class LineQueue(Monitored):
         former, line = self._local, Line()
         if former.closed is not None:
             line.items.extend(former.leaving)
-            pour(former.items, line.items)
+            move_all(former.items, line.items)
             self._local = line
-            pour(former.items, line.items)
+            move_all(former.items, line.items)
 
     def _local_fill(self) -> None:
         line, token, sent = self._local, runtime.thread_token(), 0
         while line.items:  # after the last test nothing is called before the class changes
-            pour(line.items, line.leaving)
+            move_all(line.items, line.leaving)
             items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
             sent += len(items)
             each = [(False, queue_items.send(self, item), None, token) for item in items]
@@ -195,7 +195,7 @@ class LineQueue(Monitored):
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
 
 
-def _elsewhere(queue: Any, line: Line) -> Any:
+def _retry_target(queue: Any, line: Line) -> Any:
     """The object on which to retry a call that found the line closed."""
     assert line.closed is not None
     why = line.closed()
@@ -210,7 +210,7 @@ def _takes_back(queue: Any, line: Line, item: Any) -> bool:
         if moving_twin(queue) is not None:
             return False  # this very thread is moving the queue, and checks for late items last
         rest: deque[Any] = deque()
-        pour(line.items, rest)
+        move_all(line.items, rest)
         place = next((place for place, other in enumerate(rest) if other is item), None)
         if place is not None:
             del rest[place]

@@ -123,7 +123,7 @@ class Ownable(Keepable):
         if not self._proxy_settled:
             return None
         holds = self._proxy_holds
-        holds.count_anew()  # only the group has new fences
+        holds.reset_use_count()  # only the group has new fences
         hold = holds.of_anybody(runtime.thread_token())
         if hold is None:
             return None

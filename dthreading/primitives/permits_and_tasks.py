@@ -41,7 +41,7 @@ class _Own(threading.local):
 
     def __init__(self, everybody: weakref.WeakValueDictionary[int, _Counts]) -> None:
         self.counts = everybody[thread_token()] = _Counts()
-        self.givings = 0
+        self.release_count = 0
 
 
 class Taken(KeepableRecord):
@@ -90,19 +90,19 @@ class Taken(KeepableRecord):
         return bool(self._own.counts and self._counts)
 
     @property
-    def givings(self) -> int:
+    def release_count(self) -> int:
         """How often the calling thread has begun to give something back to the group."""
-        return self._own.givings
+        return self._own.release_count
 
     def forget(self, session: int) -> None:
         """Uncounts one that the calling thread was granted in that session, and lost before it could use it."""
         with self._updating:
             self._count_handed()
             for counts in (self._counts, self._own.counts):
-                _lessen(counts, session, 1)
-            self._let_go()
+                _decrement(counts, session, 1)
+            self._update_outliving()
 
-    def _let_go(self) -> None:
+    def _update_outliving(self) -> None:
         if not self._counts:
             outliving.discard(self)
             if self._handed:
@@ -113,7 +113,7 @@ class Taken(KeepableRecord):
         anybody's earliest, which may be lost. Session 0 stands for those that were not taken in this process.
         """
         given: dict[int, int] = {}
-        self._own.givings += 1
+        self._own.release_count += 1
         with self._updating:
             self._count_handed()
             own = self._own.counts
@@ -122,11 +122,11 @@ class Taken(KeepableRecord):
             for session, most in (*latest, *earliest):
                 taken = min(n, most, self._counts.get(session, 0)) if n and is_own(session) else 0
                 for counts in (self._counts, own):
-                    _lessen(counts, session, taken)
+                    _decrement(counts, session, taken)
                 if taken:
                     given[session] = given.get(session, 0) + taken
                     n -= taken
-            self._let_go()
+            self._update_outliving()
         if n:
             given[0] = n
         return given
@@ -174,7 +174,7 @@ class Taken(KeepableRecord):
         self.forget_all()
 
 
-def _lessen(counts: dict[int, int], session: int, n: int) -> None:
+def _decrement(counts: dict[int, int], session: int, n: int) -> None:
     left = counts.pop(session, 0) - n
     if left > 0:
         counts[session] = left

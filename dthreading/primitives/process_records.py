@@ -81,7 +81,7 @@ class KeepableRecord(Record):
         self.uses_left -= 1
         return self.uses_left <= 0
 
-    def count_anew(self) -> None:
+    def reset_use_count(self) -> None:
         """Restarts the count of uses."""
         self.uses_left = self.uses_needed
 

@@ -117,13 +117,13 @@ class Semaphore(Taking, Keepable):
         if not self._proxy_settled or self._proxy_target.lifetime == _PRIVATE:
             return ()
         kept = self._proxy_taken.kept
-        return self._proxy_taken.givings, kept, kept and kept.holder(runtime.thread_token())
+        return self._proxy_taken.release_count, kept, kept and kept.holder(runtime.thread_token())
 
     def _exit_interrupted(self, before: tuple[Any, ...] | None) -> None:
         # Permits are anonymous, so one whose release may have been sent must not be released again.
         if before:
-            givings, kept, turn = before
-            is_held = givings == self._proxy_taken.givings and (turn is None or kept.hands_over(turn))
+            release_count, kept, turn = before
+            is_held = release_count == self._proxy_taken.release_count and (turn is None or kept.hands_over(turn))
         else:
             is_held = before is None
         if is_held:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "CallPolicy", "CallSlot", "Carrier", "PendingCall", "Question", "Target", "turns"]
+__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "PendingCall", "Question", "Target", "turns"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -126,7 +126,7 @@ class Question(NamedTuple):
     within: int = 0
 
 
-class Carrier(Protocol):
+class CallSession(Protocol):
     """The methods of `ClientSession` that are reached through a call. A protocol, to avoid an import cycle."""
 
     id: int
@@ -179,7 +179,7 @@ class PendingCall:
         self.taking = False
         self.read_until = 0.0
         self.is_long = self.is_deadlocked = False
-        self.session: Carrier | None = None
+        self.session: CallSession | None = None
         self.call_slot: CallSlot | None = None
         self.number = 0
         self.frame = b""

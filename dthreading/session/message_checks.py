@@ -13,7 +13,7 @@ from typing import Any, Final
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.session.calls import CallSlot, PendingCall, Target
 from dthreading.wire import messages as wire
-from dthreading.wire.codec import TAGS, decode_undisturbed, encode, pack_call
+from dthreading.wire.codec import TAGS, decode_signal_safe, encode, pack_call
 from dthreading.wire.framing import frame
 from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX
 
@@ -59,7 +59,7 @@ def checked_frame(fields: tuple[Any, ...], *, shallow: bool) -> bytes:
     if not shallow or size > ELEMENTS_MAX:
         # Decode it as a replica would. A shorter message cannot have too many elements.
         try:
-            decode_undisturbed(body)
+            decode_signal_safe(body)
         except ProtocolError as error:
             raise LimitExceeded(f"a call that no replica would take: {error}") from None
     return frame(body)

@@ -14,10 +14,10 @@ from dthreading.session.endings import OnLost, loss
 if TYPE_CHECKING:
     from dthreading.session.calls import PendingCall
 
-__all__ = ["Deadline", "Fate", "lost_by", "when_late", "when_lost"]
+__all__ = ["Deadline", "NextStep", "lost_error", "when_late", "when_lost"]
 
 
-class Fate(Enum):
+class NextStep(Enum):
     """What the caller does next."""
 
     WITHDRAW = "asks the group to end the call, and waits for the final answer"
@@ -59,7 +59,7 @@ class Deadline:
         return self.timeout
 
 
-def when_late(call: PendingCall, *, over: bool) -> Fate:
+def when_late(call: PendingCall, *, over: bool) -> NextStep:
     """Decides for a call that has timed out. `over`: its session has expired by the clock too, perhaps unnoticed so
     far, as after a long suspension of this process.
     """
@@ -68,22 +68,22 @@ def when_late(call: PendingCall, *, over: bool) -> Fate:
         return when_lost(call, late=True)
     if not policy.parks:
         may_have_happened = call.sent and policy.on_lost.during is not OnLost.RETRY and not policy.hands_out
-        return Fate.STAY if may_have_happened else Fate.UNREACHABLE
+        return NextStep.STAY if may_have_happened else NextStep.UNREACHABLE
     if policy.patience and call.sent and call.parked_at is None:
-        return Fate.LEAVE
-    return Fate.WITHDRAW
+        return NextStep.LEAVE
+    return NextStep.WITHDRAW
 
 
-def when_lost(call: PendingCall, *, late: bool) -> Fate:
+def when_lost(call: PendingCall, *, late: bool) -> NextStep:
     """Decides for a call whose session ended before it was answered. `late`: it has timed out as well."""
     if _on_lost(call) is not OnLost.RETRY:
-        return Fate.LOST
+        return NextStep.LOST
     if not late:
-        return Fate.AGAIN
-    return Fate.VAIN if call.policy.parks else Fate.UNREACHABLE
+        return NextStep.AGAIN
+    return NextStep.VAIN if call.policy.parks else NextStep.UNREACHABLE
 
 
-def lost_by(call: PendingCall) -> Exception:
+def lost_error(call: PendingCall) -> Exception:
     """The exception for a call whose fate is LOST."""
     why = call.session.why_over if call.session is not None else ""
     return loss(_on_lost(call), str(call), why or "its lease has ended")

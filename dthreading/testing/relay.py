@@ -8,7 +8,7 @@ import socket
 import threading
 from collections.abc import Callable
 
-__all__ = ["Relay", "carry"]
+__all__ = ["Relay", "copy_both_ways"]
 
 
 class Relay:
@@ -36,11 +36,11 @@ class Relay:
 
     def _serve(self, client: socket.socket) -> None:
         with client, contextlib.suppress(OSError), self._connect() as server:
-            carry(client, server)
+            copy_both_ways(client, server)
         self._open.discard(client)
 
 
-def carry(one: socket.socket, other: socket.socket) -> None:
+def copy_both_ways(one: socket.socket, other: socket.socket) -> None:
     """Copies bytes in both directions, until both have ended."""
     back = threading.Thread(target=_copy, args=(other, one), name="dthreading-relay", daemon=True)
     back.start()

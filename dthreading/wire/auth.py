@@ -190,7 +190,7 @@ class Connector:
         return Proof(proof)
 
     @staticmethod
-    def parting(error: NotAuthenticated) -> Rejected:
+    def rejection(error: NotAuthenticated) -> Rejected:
         """The last message to an acceptor whose challenge was not accepted, for its log."""
         return Rejected(ENCRYPT if isinstance(error, Relayed) else "not_authenticated", "")
 
@@ -347,13 +347,13 @@ class Acceptor:
     def _check(self, role: Role, proof: Proof) -> Rejected | None:
         for expected, key in self._expected.items():
             if hmac.compare_digest(expected, proof.proof):
-                if why := self._objection(role):
+                if why := self._refusal_reason(role):
                     return Rejected("not_allowed", why)
                 self.role, self.key = role, key
                 return None
         return Rejected("not_authenticated", "this server's secret is another than the client's")
 
-    def _objection(self, role: Role) -> str:
+    def _refusal_reason(self, role: Role) -> str:
         """Why the connector is refused although it is authenticated; "" if it is admitted."""
         grant = self.grant
         if grant is not None:

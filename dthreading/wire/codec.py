@@ -27,7 +27,7 @@ __all__ = [
     "Codec",
     "check_ints_of_caller",
     "decode",
-    "decode_undisturbed",
+    "decode_signal_safe",
     "encode",
     "pack",
     "pack_call",
@@ -299,7 +299,7 @@ def check_ints_of_caller(body: bytes, message: messages.Message) -> None:
             raise ProtocolError(f"an int of {value.bit_length()} bits; INT_BYTES_MAX = {INT_BYTES_MAX} bytes")
 
 
-def decode_undisturbed(body: bytes) -> messages.Message:
+def decode_signal_safe(body: bytes) -> messages.Message:
     """`decode` for threads that a signal handler may interrupt: the handler's exception is not taken for a decoding
     error.
 

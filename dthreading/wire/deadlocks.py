@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TypedDict
 
-__all__ = ["ShownDeadlock", "ShownWait", "in_words"]
+__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock"]
 
 
 class ShownWait(TypedDict):
@@ -34,7 +34,7 @@ class ShownDeadlock(TypedDict):
     waits: list[ShownWait]
 
 
-def in_words(deadlock: ShownDeadlock) -> Iterator[str]:
+def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
     """The deadlock as lines of text, with a letter for each thread or task."""
     size, waits = deadlock["size"], deadlock["waits"]
     yield "a thread or task waits for itself" if size == 1 else f"{size} threads or tasks wait for each other"

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.lazy_import import loading
 from dthreading.wire.platforms import IS_POSIX
-from dthreading.wire.private_files import give, home_folder, make_folders
+from dthreading.wire.private_files import chown_to_folder_owner, home_folder, make_folders
 from dthreading.wire.text import text_of
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ def make_keys(path: "Path") -> Keys:
             file.write(os.urandom(SECRET_BYTES).hex().encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
-            give(file.fileno(), path.parent)
+            chown_to_folder_owner(file.fileno(), path.parent)
         with contextlib.suppress(FileExistsError):
             # Unlike a rename, a link fails if another process was first.
             path.hardlink_to(aside)

@@ -13,7 +13,7 @@ import stat
 
 from dthreading.wire.platforms import IS_POSIX
 
-__all__ = ["give", "home_folder", "make_folders"]
+__all__ = ["chown_to_folder_owner", "home_folder", "make_folders"]
 
 
 def home_folder() -> str:
@@ -47,13 +47,13 @@ def make_folders(path: str | os.PathLike[str]) -> list[str]:
                 continue
             descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             try:
-                give(descriptor, os.path.dirname(folder))
+                chown_to_folder_owner(descriptor, os.path.dirname(folder))
             finally:
                 os.close(descriptor)
     return made
 
 
-def give(descriptor: int, folder: str | os.PathLike[str]) -> None:
+def chown_to_folder_owner(descriptor: int, folder: str | os.PathLike[str]) -> None:
     """If root has just made this file in `folder`, gives it to the folder's owner."""
     if not IS_POSIX or os.geteuid() != 0:
         return

@@ -8,7 +8,7 @@ import os
 import socket
 from typing import Final
 
-__all__ = ["absolute", "family_of", "is_numeric", "path_meant", "rows_of", "text_of"]
+__all__ = ["absolute", "family_of", "is_numeric", "rows_of", "suggested_unix_address", "text_of"]
 
 UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
@@ -52,7 +52,7 @@ def absolute(path: str) -> str:
     return os.path.join(os.sep if os.path.isabs(path) else os.getcwd(), *parts)
 
 
-def path_meant(address: str) -> str:
+def suggested_unix_address(address: str) -> str:
     """`unix:/path` for an address that is a path without that prefix; "" for any other."""
     if not address.startswith(("/", "./", "../", "~")):
         return ""

@@ -149,7 +149,7 @@ class Channel:
         """Whether it failed because one side does not trust the other's certificate."""
 
     def decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Decrypts bytes from the socket (b"" starts the handshake). `leaving` may have an answer afterwards.
+        """Decrypts bytes from the socket (b"" starts the handshake). `pending_output` may have an answer afterwards.
 
         Raises:
             ProtocolError: the other end speaks no TLS, or another one.
@@ -211,11 +211,11 @@ class Channel:
         return ProtocolError(f"{who}: {_reason(error)}")
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """The bytes to send for `data`, after any that `leaving` would have returned."""
+        """The bytes to send for `data`, after any that `pending_output` would have returned."""
         self._tls.write(data)
         return self._outgoing.read()
 
-    def leaving(self) -> bytes:
+    def pending_output(self) -> bytes:
         """The handshake bytes to send."""
         return self._outgoing.read()
 

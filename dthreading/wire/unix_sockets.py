@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from dthreading.wire.auth import ANOTHERS, UNIX, Binding
 from dthreading.wire.platforms import SO_NOSIGPIPE
 
-__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "connect", "nameable", "peer_of", "to_unix"]
+__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "to_unix"]
 
 AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
 """On Windows no socket has it."""
@@ -25,7 +25,7 @@ PATH_BYTES_MAX: Final = 103
 
 
 @contextlib.contextmanager
-def nameable(path: str) -> Iterator[str]:
+def bindable_path(path: str) -> Iterator[str]:
     """A name for that path which `bind` and `connect` take, as long as the `with` lasts.
 
     Raises:
@@ -51,7 +51,7 @@ def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> 
     if not isinstance(address, str):
         connection.connect(address)
         return
-    with nameable(address) as name:
+    with bindable_path(address) as name:
         connection.connect(name)
 
 

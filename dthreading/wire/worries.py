@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from enum import StrEnum, auto
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.deadlocks import in_words
+from dthreading.wire.deadlocks import format_deadlock
 from dthreading.wire.group_ids import descends
 
 __all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
@@ -67,7 +67,7 @@ def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
         text = f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
         yield Worry(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
     for deadlock in status.get("deadlocks", ()):
-        head, *waits = map(str.strip, in_words(deadlock))
+        head, *waits = map(str.strip, format_deadlock(deadlock))
         text = f"deadlock: {head}: {' '.join(waits)}. End one of these programs, or use `dthreading release --force`"
         first = deadlock["waits"][0]
         over = f"the deadlock of session {first['session']} at {first['name']!r} is over"

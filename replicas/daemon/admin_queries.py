@@ -67,7 +67,7 @@ class AdminQueries:
                 *others, by = query.arguments or ("",)
                 query = query._replace(arguments=(*others, f"{by}, with {clients.rights(connection).whose}"))
             try:
-                daemon.client_said(connection, query, body)
+                daemon.on_client_message(connection, query, body)
             except TypeError:
                 raise ProtocolError(f"{question!r} was asked with arguments that it does not take") from None
 

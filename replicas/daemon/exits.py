@@ -28,7 +28,7 @@ class ExitCode(IntEnum):
     """Its state was found to differ from that of the majority: its memory or its program is wrong. To be replaced."""
 
 
-class CannotGoOn(Exception):
+class FatalError(Exception):
     """The process has to exit with `code`; the text is one sentence for the operator."""
 
     def __init__(self, code: ExitCode, sentence: str) -> None:

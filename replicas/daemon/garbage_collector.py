@@ -35,7 +35,7 @@ PAUSE_S: Final = 0.01
 
 
 class GarbageCollector:
-    """Decides when to search. `look` is called periodically; it costs nothing unless objects were frozen since."""
+    """Decides when to search. `search_if_due` is called periodically, and free unless objects were frozen since."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -59,7 +59,7 @@ class GarbageCollector:
         if self._timer is not None:
             self._timer.cancel()
 
-    def look(self) -> None:
+    def search_if_due(self) -> None:
         """Begins to search, if there may be much to be found."""
         if not self._has_grown or self._search is not None:
             return

@@ -73,7 +73,7 @@ class HealthCheck:
             log.info("%s leads", "this replica" if self._leader == facts["replica"] else f"replica {self._leader}")
             self._note("election", f"replica {self._leader} leads")
         worries = list(worries_of(facts, time.time()))
-        begun, over = self._worry_log.look(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
+        begun, over = self._worry_log.update(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
         for line in begun:
             log.warning("%s", line)
             self._note("worry", line)
@@ -82,7 +82,7 @@ class HealthCheck:
             self._note("over", line)
         while (core := self._daemon.core) is not None and core.losses.latest:
             self._note(*core.losses.latest.popleft())
-        self._collector.look()
+        self._collector.search_if_due()
         self._timer = self._loop.call_later(CHECK_S, self._check)
 
     def _note(self, kind: str, text: str, namespace: str = "") -> None:

@@ -78,7 +78,7 @@ class Hosts:
                     self._loop.time(), f"a host of users' classes is given up: what it ran {message.why}"
                 )
             if core := self._core():
-                core.host_said(number, message)
+                core.on_host_message(number, message)
 
         def on_slow(*about: Any) -> None:
             if core := self._core():

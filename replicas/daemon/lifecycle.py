@@ -52,7 +52,7 @@ def run(options: Options) -> ExitCode:
     """Serve until asked to stop.
 
     Raises:
-        CannotGoOn: with the message and the exit code.
+        FatalError: with the message and the exit code.
         BadOptions: the options cannot be followed.
 
     """

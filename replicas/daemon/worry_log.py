@@ -36,7 +36,7 @@ class _LoggedWorry:
 
 
 class WorryLog:
-    """The worries that last. `look` is called once a second."""
+    """The worries that last. `update` is called once a second."""
 
     def __init__(self) -> None:
         self._lasting: dict[tuple[Kind, tuple[int, str]], _LoggedWorry] = {}
@@ -46,7 +46,7 @@ class WorryLog:
         lasting = self._lasting.get((kind, about))
         return lasting is not None and bool(lasting.logged)
 
-    def look(self, now_ms: int, worries: list[Worry], members: Collection[int]) -> tuple[list[str], list[str]]:
+    def update(self, now_ms: int, worries: list[Worry], members: Collection[int]) -> tuple[list[str], list[str]]:
         """The lines to log now: of worries that have begun, and of those that are over. `members`: the members' ids."""
         begun: list[str] = []
         former, self._lasting = self._lasting, {}

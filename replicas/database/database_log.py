@@ -86,7 +86,7 @@ class DatabaseLog:
         chain: int,
         configuration: Configuration,
         promised: Ballot,
-        leap: Callable[[bytes], bytes],
+        raise_fence_floor: Callable[[bytes], bytes],
         timing: Timing,
         luck: Callable[[], float],
         now_ms: int,
@@ -101,7 +101,7 @@ class DatabaseLog:
         self.leader: int | None = None
         self.leads = self.ready = False
         self.guides: tuple[int, ...] = ()
-        self.calm_until_ms = 0
+        self.idle_until_ms = 0
 
         self.question: Question | None = None
         """The next question. The daemon takes it, sends it, and passes the answer to `heard`."""
@@ -114,7 +114,7 @@ class DatabaseLog:
         self.is_damaged = False
         """With the verdict: the log cannot be read after `chosen`, and a restart would find the same."""
 
-        self._address, self._leap, self._timing, self._luck = address, leap, timing, luck
+        self._address, self._raise_fence_floor, self._timing, self._luck = address, raise_fence_floor, timing, luck
         self._now_ms = self.wake_ms = self._asked_ms = now_ms
         self._output = Output()
         self._asked: Question | None = None
@@ -242,7 +242,7 @@ class DatabaseLog:
         self._now_ms = now_ms
         if now_ms >= self.wake_ms:
             self._read_due, self.wake_ms = True, now_ms + self._timing.heartbeat_ms
-        self.calm_until_ms = self.wake_ms
+        self.idle_until_ms = self.wake_ms
 
     def set_time(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -504,7 +504,7 @@ class DatabaseLog:
         self.leader = self.replica
         self._next = [(int(EntryKind.LEADS), encode_ballot(self.ballot))]
         cluster, epoch, _, settings = self.configuration
-        settings = self._leap(settings) if doubt else settings
+        settings = self._raise_fence_floor(settings) if doubt else settings
         self._configure(Configuration(cluster, epoch + 1, self._members(found), settings))
 
     def _members(self, found: Found) -> tuple[Member, ...]:

@@ -20,10 +20,10 @@ from dthreading.errors import NotAuthenticated
 from dthreading.wire.certificates import NEEDED
 from dthreading.wire.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
 from dthreading.wire.text import rows_of
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
-from replicas.daemon.settings.placement import joining_anew
+from replicas.daemon.settings.placement import for_rejoining
 from replicas.installing import systemd_service
 from replicas.installing.steps import Step, StepFailed, perform, run_locally
 from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, Service
@@ -46,7 +46,7 @@ def run(verb: str, words: Sequence[str]) -> None:
 
     Raises:
         BadOptions: nothing was changed.
-        CannotGoOn: a step has failed.
+        FatalError: a step has failed.
 
     """
     about = INSTALL if verb == "install" else UNINSTALL
@@ -74,7 +74,7 @@ def run(verb: str, words: Sequence[str]) -> None:
     try:
         perform(steps, run_locally)
     except StepFailed as error:
-        raise CannotGoOn(ExitCode.FAILED, f"{error}\nThe steps before it are done; it can be given again") from None
+        raise FatalError(ExitCode.FAILED, f"{error}\nThe steps before it are done; it can be given again") from None
     print(closing)
 
 
@@ -135,7 +135,7 @@ def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
     if "cluster" in typed:
         written = {key: value for key, value in written.items() if key not in {"join", "replace"}}
     elif "join" in typed and "cluster" in written:
-        written = joining_anew(written)
+        written = for_rejoining(written)
     values = {**written, **typed}
     return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
 

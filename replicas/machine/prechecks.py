@@ -11,10 +11,10 @@ from dthreading.wire.messages import Call
 from replicas.objects import OPERATION_NAMES
 from replicas.objects.user_object import UserObject
 
-__all__ = ["objection"]
+__all__ = ["refusal_reason"]
 
 
-def objection(command: messages.Command) -> str | None:
+def refusal_reason(command: messages.Command) -> str | None:
     """Why a command is not worth proposing (a code of `dthreading.errors`); None if apply must decide."""
     if type(command) is Call:
         if command.operation not in OPERATION_NAMES:

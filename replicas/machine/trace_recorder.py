@@ -32,7 +32,7 @@ class Recording:
         self._fingerprint: object = None
         self._changes: list[dict[str, Any]] = []
 
-    def look(self, state: State, now_us: int) -> None:
+    def on_applied(self, state: State, now_us: int) -> None:
         """Called after each entry. If the object is unchanged, the cost does not depend on the number of waiters."""
         obj = state.find(*self._place)
         holders = {} if obj is None else {(one["session"], one.get("fence")): one for one in obj.shown_holders()}

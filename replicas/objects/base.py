@@ -382,7 +382,7 @@ class Replicated:
         """Loads one of `dump_rows`; they come in order."""
         raise NotImplementedError
 
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:  # noqa: ARG002
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:  # noqa: ARG002
         """`(answer,)` if a leader may answer this call before it is chosen: it would succeed now, and losing it along
         with its session looks as if the process had died just before the call. Changes no state.
         """

@@ -74,7 +74,7 @@ class Catalogue:
         known = self.find(namespace, new.name)
         if known is None and len(self.definitions) >= CLASSES_MAX:
             return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
-        if known is not None and (why := _objection(known, new, replaces=replaces)):
+        if known is not None and (why := _refusal_reason(known, new, replaces=replaces)):
             return why
         if known is None or known.identity != new.identity:
             self.definitions[namespace, new.name] = new
@@ -94,7 +94,7 @@ def _ready_made(name: str) -> Definition:
     return Definition("", 1, Program(name, ()).encode())
 
 
-def _objection(known: Definition, new: Definition, *, replaces: bool) -> str:
+def _refusal_reason(known: Definition, new: Definition, *, replaces: bool) -> str:
     if known.version > new.version:
         return f"the group has version {known.version} of {known.name}, and this is version {new.version}"
     if known.version == new.version and known.digest != new.digest and not replaces:

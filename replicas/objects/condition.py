@@ -114,7 +114,7 @@ class Condition(Replicated):
 
     # --- hooks of `Replicated`
 
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         if operation != "notify":
             return None
         handle, thread, _, fence = arguments

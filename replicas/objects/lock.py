@@ -213,7 +213,7 @@ class Lock(Ownable):
             raise Refused("runtime", "release unlocked lock")
         self._pass_on()
 
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         """Only once for each hold: of two threads that release it at once, the second must get an error."""
         if operation != "release" or self.fence == self._foreseen or not self.is_held_as(session, 0, arguments[0]):
             return None
@@ -266,7 +266,7 @@ class RLock(Ownable):
             raise Refused("runtime", "cannot restore a lock that is held")
         return call.park(self.waiting, (count,), thread)
 
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         if operation != "release" or self.count != 1:
             return None
         fence, thread = arguments

@@ -145,7 +145,7 @@ class Semaphore(Keepable):
 
     # --- hooks of `Replicated`
 
-    def foresee(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
         """Only for permits that this session has taken, since its end would return them too."""
         if operation != "release" or arguments[1:] != (session,) or self.kept:
             return None

@@ -297,7 +297,7 @@ class UserObject(Replicated):
                 self.machine.timed[self.number] = self
         self.journal.append(event)
 
-    def told_time(self) -> None:
+    def on_tick(self) -> None:
         """A `Tick` was applied, so an `@at` method may be due."""
         self._add_to_journal(Tag.TIME, self.machine.now_ms)
 

@@ -91,7 +91,7 @@ class Consensus(Protocol):
     replica: int
     configuration: Configuration
     guides: tuple[int, ...]
-    calm_until_ms: int
+    idle_until_ms: int
 
     # --- state
 

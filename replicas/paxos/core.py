@@ -87,7 +87,7 @@ class Paxos:
         self._deadline_ms = now_ms  # when a candidacy or a transfer is given up
         self._transferring = False
         self._successor: int | None = None  # the transfer's target; None: the most advanced follower
-        self.calm_until_ms = 0
+        self.idle_until_ms = 0
         """Before this time `tick` would only store the time, and neither the leader nor the promise has changed since
         the last one. 0: a full `tick` is needed.
         """
@@ -285,7 +285,7 @@ class Paxos:
         if leadership is None or self._transferring or not leadership.followers:
             return
         self._transferring = True
-        self.calm_until_ms = 0
+        self.idle_until_ms = 0
         self._successor = target
         self._deadline_ms = self._now_ms + self._timing.election_ms
         self._transfer()
@@ -374,7 +374,7 @@ class Paxos:
         if following is None or following.ballot != ballot:
             self._promise_at_least(ballot)
             following = self._following = Following(self._acceptor, ballot, source, base)
-            self.calm_until_ms = 0
+            self.idle_until_ms = 0
         if self._leadership is not None or self._candidacy is not None:
             self._step_down()
         self._election.heard(source, self._now_ms)
@@ -487,7 +487,7 @@ class Paxos:
     # --- changes of role ----------------------------------------------------------------------------------------------
 
     def _leave_role(self) -> None:
-        self.calm_until_ms = 0
+        self.idle_until_ms = 0
         self._leadership, self.leads = None, False
         self._candidacy = None
         self._transferring = False
@@ -626,7 +626,7 @@ class Paxos:
 
     def _set_configuration(self, configuration: Configuration) -> None:
         self.configuration = configuration
-        self.calm_until_ms = 0
+        self.idle_until_ms = 0
         # Cached: it is read for each message and each turn.
         self._is_member = self.replica in configuration.ids
 
@@ -646,7 +646,7 @@ class Paxos:
 
     def _fetch(self, source: int, target: int) -> None:
         if target > self._known and self._catch_up.want(source, target, self._now_ms):
-            self.calm_until_ms = 0
+            self.idle_until_ms = 0
             self._output.send_now.append((source, Fetch(self._known + 1)))
 
     def _on_fetch(self, source: int, message: Fetch) -> None:
@@ -693,7 +693,7 @@ class Paxos:
         if ballot > self._acceptor.promised:
             self._acceptor.promise(ballot)
             self._following = None
-            self.calm_until_ms = 0
+            self.idle_until_ms = 0
 
     def _refuse(self, source: int) -> None:
         self._send_promised([source], Refuse(self._acceptor.promised, self._log.chosen))
@@ -728,18 +728,18 @@ class Paxos:
             self._tick_learner()
         else:
             self._tick_follower()
-        self.calm_until_ms = self._calm_until_ms()
+        self.idle_until_ms = self._idle_until_ms()
 
-    def _calm_until_ms(self) -> int:
+    def _idle_until_ms(self) -> int:
         leadership = self._leadership
         if leadership is not None:
             until_ms = min(self._beat_ms, leadership.sure_until_ms, self._now_ms + self._timing.disk_ms)
             return 0 if self._transferring or not self._acceptor.idle else until_ms
         is_busy = self._candidacy is not None or not self._is_member or self._catch_up.source is not None
-        return 0 if is_busy else self._election.calm_until_ms
+        return 0 if is_busy else self._election.idle_until_ms
 
     def set_time(self, now_ms: int) -> None:
-        """A cheap `tick`, for a time before `calm_until_ms`."""
+        """A cheap `tick`, for a time before `idle_until_ms`."""
         self._now_ms = now_ms
 
     def _allow_for_pause(self, late_ms: int) -> None:

@@ -43,7 +43,7 @@ class Election:
         return self.leader if now_ms - self._heard_ms < self._timing.election_ms else None
 
     @property
-    def calm_until_ms(self) -> int:
+    def idle_until_ms(self) -> int:
         """Before this time neither does the leader time out, nor an election start."""
         return min(self.deadline_ms, self._heard_ms + self._timing.election_ms)
 

@@ -53,7 +53,7 @@ class Ages:
         self.due_ms = 0
         """When the next sample is due."""
 
-    def look(self, slot: int, fence: int, told: int, now_ms: int) -> None:
+    def sample(self, slot: int, fence: int, told: int, now_ms: int) -> None:
         """Takes a sample; `told` is the others' floor. To be called when it is due and there is a leader.
 
         A replica that has not reached the floor reported at the last sample, or has missed that sample, is catching up:

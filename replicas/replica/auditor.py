@@ -239,7 +239,7 @@ class Auditor:
                 self._hunt_until_ms = self._now_ms + HUNT_MS
                 self._next_ms = min(self._next_ms, self._now_ms)
             if replica == own:
-                self._doubt_self(_named(parts, inventory), inventory.slot, is_found=is_found)
+                self._on_own_divergence(_named(parts, inventory), inventory.slot, is_found=is_found)
             elif is_found and replica not in self._reported:
                 self._reported.add(replica)
                 self._notice(_of_another(replica, _named(parts, inventory), inventory.slot))
@@ -252,7 +252,7 @@ class Auditor:
         self._notices.append(text)
         self.busy = True
 
-    def _doubt_self(self, names: str, slot: int, *, is_found: bool) -> None:
+    def _on_own_divergence(self, names: str, slot: int, *, is_found: bool) -> None:
         """Our state has diverged: stop serving, and exit once the object is found or the hunt times out."""
         if not self.doubted:
             self.doubted = True

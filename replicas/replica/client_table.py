@@ -154,7 +154,7 @@ class ClientTable:
             self._links[connection].pending += 1
         return known is None
 
-    def call_in(self, body: bytes) -> Call | None:
+    def decoded_call(self, body: bytes) -> Call | None:
         """The decoded call of a pending command, if known."""
         _, call = self.pending.get(body, (None, None))
         return call

@@ -12,7 +12,7 @@ from collections.abc import Generator, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
-from dthreading.wire.deadlocks import ShownDeadlock, ShownWait, in_words
+from dthreading.wire.deadlocks import ShownDeadlock, ShownWait, format_deadlock
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PLACES_SHOWN, PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Waits
 from dthreading.wire.nonces import is_marked
@@ -81,7 +81,7 @@ class DeadlockDetector:
         self._counted: dict[Waiter, None] = {}
         self._told: dict[tuple[int, Deadlocked], None] = {}
 
-    def client_said(self, said: Waits, machine: Machine, output: ReplicaOutput) -> None:
+    def on_client_message(self, said: Waits, machine: Machine, output: ReplicaOutput) -> None:
         """A client of this replica answers a `Probe`."""
         waits, slots = [], []
         for wait in said.waits[:PROBED_MAX]:
@@ -92,11 +92,11 @@ class DeadlockDetector:
         if not waits:
             return
         blocked = Blocked(Waits(said.session, tuple(waits), said.takers[:PROBED_MAX]), tuple(slots))
-        self.peer_said(blocked)
+        self.on_peer_message(blocked)
         if self._paxos.has_peers and machine.limits.machine_version >= BLOCKED_SINCE:
             output.send_now += [(one, blocked) for one in self._paxos.configuration.ids if one != self._paxos.replica]
 
-    def peer_said(self, blocked: Blocked) -> None:
+    def on_peer_message(self, blocked: Blocked) -> None:
         """Records such an answer, from this replica or another."""
         self._heard[blocked.said.session] = blocked, self._now_ms
 
@@ -132,12 +132,12 @@ class DeadlockDetector:
             yield
         self._found = found
         yield from self._tell()
-        waiters = yield from self._standing_still(machine)
+        waiters = yield from self._stalled_waiters(machine)
         yield from self._probe(machine, [*waiters, *graph.members])
 
     # --- asking
 
-    def _standing_still(self, machine: Machine) -> Generator[None, None, list[Waiter]]:
+    def _stalled_waiters(self, machine: Machine) -> Generator[None, None, list[Waiter]]:
         """Waiters first in their queue since the last scan, on objects held by a client of ours that also waits."""
         former, self._fronts = self._fronts, {}
         ours = map(machine.sessions.get, self._clients.sessions)
@@ -201,7 +201,7 @@ class DeadlockDetector:
                 if (connection, message) not in told:
                     if not found.graph.persists(found.nodes):
                         break
-                    text = "\n".join(in_words(self._shown(found, self._rights.get(connection, _ALL_RIGHTS))))
+                    text = "\n".join(format_deadlock(self._shown(found, self._rights.get(connection, _ALL_RIGHTS))))
                     self._output.to_clients.append((connection, message._replace(text=text)))
                     yield from [None] * (SLICE // 10)  # formatting costs as much as so many steps
                 self._told[connection, message] = None

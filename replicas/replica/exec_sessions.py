@@ -30,7 +30,9 @@ class ExecSessions:
     def __init__(self) -> None:
         self._came: dict[tuple[str, bytes], list[_Arrival]] = {}
 
-    def came(self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]) -> list[int]:
+    def on_bound(
+        self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]
+    ) -> list[int]:
         """The session was bound to that connection. Returns the sessions of its process's earlier programs whose
         messages have all arrived: their last connections were to this replica, and have ended.
         """

@@ -217,7 +217,7 @@ class Executor:
                 self._stop(run)
                 self._schedule(run)
 
-    def host_said(self, number: int, message: Done | Failed) -> None:
+    def on_host_message(self, number: int, message: Done | Failed) -> None:
         """A host has run something, or has failed."""
         host = self._hosts.get(number)
         if host is None:

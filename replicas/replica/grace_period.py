@@ -64,7 +64,7 @@ class GracePeriod:
         self.spared[session.id] = since_ms, {(one.namespace, one.name) for one in objects}
         return True
 
-    def in_the_way_of(self, command: object) -> list[int]:
+    def blockers_of_command(self, command: object) -> list[int]:
         """The spared sessions that have to end before that is applied."""
         if isinstance(command, Attach):
             wanted = command.namespace, command.name

@@ -13,16 +13,16 @@ from dthreading.wire.group_ids import descends
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 
-__all__ = ["GIVEN_UP", "LATER", "MET_MAX", "REMOVED", "KnownPeers", "Objection", "given_up", "removed"]
+__all__ = ["GIVEN_UP", "LATER", "MET_MAX", "REMOVED", "KnownPeers", "PeerRefusal", "given_up", "removed"]
 
 REMOVED: Final = "removed"
-"""The code of an objection after which a replica need not come again."""
+"""The code of a refusal after which a replica need not come again."""
 
 GIVEN_UP: Final = "given_up"
-"""The code of an objection to a replica whose group was given up for another one, made of a survivor's directory."""
+"""The code of the refusal of a replica whose group was given up for another one, made of a survivor's directory."""
 
 LATER: Final = "later"
-"""The code of a transient objection, which is not worth a log line."""
+"""The code of a transient refusal, which is not worth a log line."""
 
 MET_MAX: Final = 64
 """The most replicas known only from their introductions; each is a link to dial. All members and newcomers of a group
@@ -30,7 +30,7 @@ are less than half as many.
 """
 
 
-class Objection(NamedTuple):
+class PeerRefusal(NamedTuple):
     """Why a peer is refused. `code` is `REMOVED`, `GIVEN_UP`, `LATER` or "wrong_group"."""
 
     code: str
@@ -56,7 +56,7 @@ class KnownPeers:
         self._find_guides(machine)
 
     def met(self, replica: int, address: str, machine: Machine) -> None:
-        """A replica that `objection` has let in has given its address."""
+        """A replica that `refusal_reason` has let in has given its address."""
         roster = machine.roster
         if replica not in roster.members and replica not in roster.newcomers and self._met.get(replica) != address:
             self._met[replica] = address
@@ -107,7 +107,7 @@ class KnownPeers:
         learns = self._paxos.replica not in roster.members
         return not learns and (replica in roster.members or replica in roster.newcomers)
 
-    def objection(self, replica: int, incarnation: bytes, machine: Machine) -> Objection | None:
+    def refusal_reason(self, replica: int, incarnation: bytes, machine: Machine) -> PeerRefusal | None:
         """Why that replica is refused, if it is."""
         roster, configuration = machine.roster, self._paxos.configuration
         group = configuration.cluster
@@ -118,11 +118,11 @@ class KnownPeers:
         if known is not None:
             if known.incarnation == incarnation:
                 return None
-            return Objection("wrong_group", f"replica {replica} is not who it was: its data directory was made anew")
+            return PeerRefusal("wrong_group", f"replica {replica} is not who it was: its data directory was made anew")
         if roster.has_left(replica):
             if self._paxos.chosen > self.ruling_since:
-                return Objection(REMOVED, removed(replica, group))
-            return Objection(LATER, f"replica {replica} is no member of the group {group} any more")
+                return PeerRefusal(REMOVED, removed(replica, group))
+            return PeerRefusal(LATER, f"replica {replica} is no member of the group {group} any more")
         return None
 
 

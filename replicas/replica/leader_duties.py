@@ -134,7 +134,7 @@ class LeaderDuties:
         """Whether there is a `Hears` to propose, or a read that waits."""
         return bool(self._waiting or self._to_log or not self._has_logged)
 
-    def news(self) -> list[bytes]:
+    def entries_to_propose(self) -> list[bytes]:
         """The `Hears` entries to propose, so that keepalives can be acknowledged. The first is proposed even if empty:
         without it the next leader would have to assume that all sessions were acknowledged.
         """
@@ -153,8 +153,8 @@ class LeaderDuties:
         the sockets are drained, for the keepalive that is waited for may lie in them.
         """
         if late_ms > LATE_MS:
-            self._sessions.slept(late_ms)
-            self._namespaces.slept(late_ms)
+            self._sessions.extend_all(late_ms)
+            self._namespaces.extend_all(late_ms)
             return []
         proposals: list[bytes] = []
         for session in self._sessions.due(now_ms, ENDED_AT_ONCE):
@@ -174,7 +174,7 @@ class LeaderDuties:
         ends: list[bytes] = []
         for body in bodies:
             with suppress(ProtocolError):  # apply ignores it too
-                ends += map(self._expire, self.grace.in_the_way_of(log_commands.codec.decode(body)))
+                ends += map(self._expire, self.grace.blockers_of_command(log_commands.codec.decode(body)))
         return ends
 
     @property
@@ -190,7 +190,7 @@ class LeaderDuties:
             log_commands.Expire(session, self._machine.sessions[session].epoch, *self._ballot)
         )
 
-    def endangered(self, sessions: Iterable[int], now_ms: int) -> int:
+    def count_in_jeopardy(self, sessions: Iterable[int], now_ms: int) -> int:
         """How many of these sessions were not heard for half a lease. Their clients are in JEOPARDY too."""
         return sum(self.jeopardy_ms(session, now_ms) is not None for session in sessions)
 

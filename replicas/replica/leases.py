@@ -35,7 +35,7 @@ class Leases(Generic[K]):
         self._order = 0
         self._slept_ms = 0
 
-    def slept(self, gap_ms: int) -> None:
+    def extend_all(self, gap_ms: int) -> None:
         """The process did not run for `gap_ms`: every deadline moves on by as much."""
         assert gap_ms >= 0
         self._slept_ms += gap_ms

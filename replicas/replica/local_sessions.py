@@ -78,7 +78,7 @@ class LocalSessions:
             self._dead.pop(session, None)
         return {**news, **dict.fromkeys(ended, 0)}
 
-    def came(self, session: int, epoch: int) -> None:
+    def on_bound(self, session: int, epoch: int) -> None:
         """The session was bound to a connection of this replica."""
         if session in self._living:
             self._came[session] = epoch

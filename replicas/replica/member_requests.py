@@ -172,10 +172,10 @@ class MemberRequests:
                 self._submit(log_commands.Admit(address, incarnation, 0, True))
             return done(f"{address} is a member: replica {known}")
         newcomer = self._roster.newcomers.get(known)
-        objection = self._objection_to(address, replaces) if newcomer is None else None
-        objection = objection or self._objection_to_place(replaces, known)
-        if objection is not None:
-            return objection
+        refusal = self._refusal_of_address(address, replaces) if newcomer is None else None
+        refusal = refusal or self._refusal_of_replacement(replaces, known)
+        if refusal is not None:
+            return refusal
         if newcomer is None or not newcomer.asked or (replaces and newcomer.replaces != replaces):
             self._submit(log_commands.Admit(address, incarnation, replaces, True))
             return wait(f"{address} is being admitted")
@@ -189,7 +189,7 @@ class MemberRequests:
             return wait(f"replica {replica} at {address} is not reached: is its process running?")
         return wait(f"replica {replica} at {address} {state}")
 
-    def _objection_to(self, address: str, replaces: int) -> Answer | None:
+    def _refusal_of_address(self, address: str, replaces: int) -> Answer | None:
         members = self._paxos.configuration.addresses
         for member, other in members.items():
             if other == address and member != replaces:
@@ -205,7 +205,7 @@ class MemberRequests:
             )
         return None
 
-    def _objection_to_place(self, place: int, known: int) -> Answer | None:
+    def _refusal_of_replacement(self, place: int, known: int) -> Answer | None:
         """Two operators may replace the same member at once. `known` is the id of this replacement, or 0."""
         for other in self._roster.newcomers.values():
             if place and other.replaces == place and other.id != known and (not known or other.id < known):
@@ -230,9 +230,9 @@ class MemberRequests:
             place = self._find(replaces) if replaces else 0
             if place is None:
                 return wait(self._unknown(replaces)["say"] + " (--replace)")
-            objection = self._objection_to(address, place)
-            if objection is not None:
-                return wait(objection["say"])
+            refusal = self._refusal_of_address(address, place)
+            if refusal is not None:
+                return wait(refusal["say"])
             self._submit(log_commands.Admit(address, incarnation, place, bool(place)))
             return {**BEGUN}
         seeds = tuple(self._paxos.configuration.addresses.items())
@@ -256,11 +256,11 @@ class MemberRequests:
         if self._paxos.changing:
             return wait("another change of the members is being decided")
         new = self._reconfiguration.without(replica)
-        objection = self._reconfiguration.objection(new, now_ms)
-        if objection:
-            if self._reconfiguration.is_young(now_ms) and new:
+        refusal = self._reconfiguration.refusal_reason(new, now_ms)
+        if refusal:
+            if self._reconfiguration.is_new_leader(now_ms) and new:
                 return wait("a new leader looks who is there")
-            return refuse(f"replica {replica} is not removed: {objection}")
+            return refuse(f"replica {replica} is not removed: {refusal}")
         if replica == self._paxos.replica:
             self._paxos.hand_over(next(iter(self._reconfiguration.successors(new)), None))
             return wait(f"replica {replica} leads, and hands over first")
@@ -307,7 +307,7 @@ class MemberRequests:
             return refuse(f"replica {leader} is the only member, so nobody else can lead")
         successors = self._reconfiguration.successors(self._paxos.configuration.ids)
         if not successors or (wanted and wanted not in successors):
-            if self._reconfiguration.is_young(now_ms):
+            if self._reconfiguration.is_new_leader(now_ms):
                 return wait("a new leader looks who is there")
             who = f"replica {wanted}" if wanted else "any other member"
             return refuse(f"replica {leader} goes on leading: {who} cannot be reached or lags behind")

@@ -56,7 +56,7 @@ def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
     """
     try:
         if query.question == "endangered":
-            value = observer.endangered(machine, *query.arguments)
+            value = observer.sessions_in_jeopardy(machine, *query.arguments)
         else:
             value = machine.describe(query.question, query.arguments)
     except (KeyError, TypeError):
@@ -89,7 +89,7 @@ class Observer:
         self._leadership = leadership
         self._now_ms = now_ms
 
-    def endangered(self, machine: Machine, most: int, namespaces: Any) -> list[dict[str, Any]]:
+    def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Any) -> list[dict[str, Any]]:
         """The sessions of these namespaces that a leader has not heard of for half a lease."""
         leadership, rights = self._leadership, Rights(namespaces=tuple(map(str, namespaces)))
         silent = [

@@ -56,7 +56,7 @@ class Quotas:
         self._told_ms = 0
         self._told: dict[str, None] = {}
 
-    def look(self, machine: Machine, call: Call, now_ms: int) -> tuple[int, str]:
+    def check(self, machine: Machine, call: Call, now_ms: int) -> tuple[int, str]:
         """Returns how many further calls of its connection pass unchecked, and why this one is refused ("" if it is
         not).
         """
@@ -131,7 +131,7 @@ class Quotas:
                 return f"{name} = {most} is reached in namespace {namespace!r} by {who}"
         return ""
 
-    def is_news(self, why: str, now_ms: int) -> bool:
+    def should_log(self, why: str, now_ms: int) -> bool:
         """Counts a refusal. Returns whether to log it."""
         self.refused[why.partition(" = ")[0]] += 1
         if now_ms - self._told_ms >= TOLD_MS:

@@ -114,7 +114,7 @@ class Reconfiguration:
         elif learner.near_since_ms is None:
             learner.near_since_ms = now_ms
 
-    def is_young(self, now_ms: int) -> bool:
+    def is_new_leader(self, now_ms: int) -> bool:
         """Whether this leader may not have heard every live replica yet."""
         return now_ms - self._since_ms < YOUNG_MS
 
@@ -135,7 +135,7 @@ class Reconfiguration:
         if near and new.keys() == set(self._paxos.configuration.ids):
             self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
             return
-        self.hindrance = (self._reason_to_wait(near, now_ms) or self.objection(new, now_ms)) if near else ""
+        self.hindrance = (self._reason_to_wait(near, now_ms) or self.refusal_reason(new, now_ms)) if near else ""
         if self.hindrance or not near or self._is_roster_changing():
             return
         if self._paxos.replica not in new and len(self._paxos.configuration.members) > 1:
@@ -206,7 +206,7 @@ class Reconfiguration:
         """The present followers that stay members, and so can take over."""
         return [member for member in sorted(self._paxos.present()) if member in new and member != self._paxos.replica]
 
-    def objection(self, new: dict[int, Member], now_ms: int) -> str:
+    def refusal_reason(self, new: dict[int, Member], now_ms: int) -> str:
         """Why the group would not survive this change; "" when it would."""
         if not new:
             return "it is the only member: a group needs one"

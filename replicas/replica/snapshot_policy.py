@@ -116,7 +116,7 @@ class SnapshotFetch:
         self._source, self._slot, self._offset = source, 0, 0
         return self._ask(source, now_ms)
 
-    def came(
+    def on_part(
         self, source: int, part: SnapshotPart, applied: int, now_ms: int
     ) -> tuple[list[SnapshotWork], list[tuple[int, PeerMessage]]]:
         """A part from `source`: what to store, and what to ask next. `applied` is how far this replica is by itself."""

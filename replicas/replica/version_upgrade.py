@@ -18,7 +18,7 @@ from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Ask
 
-__all__ = ["KNOWS", "VersionUpgrade", "needs_the_newest"]
+__all__ = ["KNOWS", "VersionUpgrade", "needs_newest_version"]
 
 KNOWS: Final = "objects.knows"
 """A follower's report to its leader. It has the form of a question, since leaders of all versions tolerate those."""
@@ -32,7 +32,7 @@ _NEWER: Final = frozenset(
 """Operations that a group of an older version does not serve."""
 
 
-def needs_the_newest(message: ToReplica) -> bool:
+def needs_newest_version(message: ToReplica) -> bool:
     """Whether a client asks for what older machine versions do not have."""
     match message:
         case Call(operation=operation):

@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from dthreading.wire.private_files import give, make_folders
+from dthreading.wire.private_files import chown_to_folder_owner, make_folders
 from replicas.storage.direct import DirectWriter, direct_writer
 from replicas.storage.files import StorageLocked, StorageRefused, advice
 
@@ -103,7 +103,7 @@ class Directory:
         try:
             self._lock = os.open(LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600, dir_fd=self._descriptor)
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            give(self._lock, self._path)
+            chown_to_folder_owner(self._lock, self._path)
             os.ftruncate(self._lock, 0)
             os.pwrite(self._lock, f"{os.getpid()}\n".encode(), 0)
         except BlockingIOError as error:
@@ -126,7 +126,7 @@ class Directory:
     def _file(self, name: str, flags: int) -> DirectoryFile:
         descriptor = os.open(name, flags | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600, dir_fd=self._descriptor)
         if flags & os.O_CREAT:
-            give(descriptor, self._path)
+            chown_to_folder_owner(descriptor, self._path)
         return DirectoryFile(descriptor)
 
     def rename(self, old: str, new: str) -> None:

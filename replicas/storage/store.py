@@ -27,7 +27,7 @@ from replicas.storage.write_ahead_log import WriteAheadLog
 
 __all__ = ["Recovered", "Storage"]
 
-_ASIDES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
+_TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
 _NOT_OURS_BUT_HARMLESS: Final = frozenset({"lock", "lost+found"})
 
 
@@ -164,7 +164,7 @@ class Storage:
             self._check_empty(names)
             return
         self.identity = read_identity(self._disk)
-        self._remove_asides(names)
+        self._remove_temporary_files(names)
         # A rename by the previous process must not be undone by a later power cut.
         self._disk.sync()
         rot = self._snapshots.load() if SNAPSHOT_NAME in names else None
@@ -187,7 +187,7 @@ class Storage:
 
     def _check_empty(self, names: list[str]) -> None:
         """Empty, or formatted in part and never used; anything else is not ours to write into."""
-        ours = {name for name in names if name in _ASIDES} | set(map(segment_name, segment_indexes(names)))
+        ours = {name for name in names if name in _TEMPORARY_FILES} | set(map(segment_name, segment_indexes(names)))
         foreign = [name for name in names if name not in ours | _NOT_OURS_BUT_HARMLESS and not name.startswith(".")]
         if SNAPSHOT_NAME in foreign:
             raise StorageRefused(
@@ -202,14 +202,14 @@ class Storage:
             if load_segment(self._disk, index).strip(b"\0"):
                 raise StorageRefused(f"{self._disk.name} holds a replica's log, but its identity file is missing.")
 
-    def _remove_asides(self, names: list[str]) -> None:
-        for name in _ASIDES:
+    def _remove_temporary_files(self, names: list[str]) -> None:
+        for name in _TEMPORARY_FILES:
             if name in names:
                 self._disk.remove(name)
 
     def _first_segment(self) -> None:
         names = self._disk.names()
-        self._remove_asides(names)
+        self._remove_temporary_files(names)
         for index in reversed(segment_indexes(names)):
             self._disk.remove(segment_name(index))
         self._disk.sync()

@@ -73,7 +73,7 @@ class Led(Bench):
         """So much later."""
         self.now_s += seconds
         if self._hosting is not None and not self.holds:
-            self._hosting.go_on()
+            self._hosting.run_until_idle()
 
     def again(self) -> None:
         """Another replica leads, from a snapshot, with new hosts."""

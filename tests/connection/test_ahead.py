@@ -105,5 +105,5 @@ def test_what_waits_for_more_leaves_when_nothing_comes(fake: Fake, client: Clien
     assert link is not None
     link.outbox.append(frame(encode(Keepalive(client.session, 1))))
     link.flush(NO_HURRY)
-    link.hurry()
+    link.send_delayed()
     assert ioctl(link.socket, UNSENT, bytes(4)) == bytes(4)

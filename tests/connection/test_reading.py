@@ -244,7 +244,7 @@ def test_the_service_thread_keeps_the_role_from_a_crowd(client: Client, monkeypa
     monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
     lock = target()
     role = leave_to_callers(client, lock)
-    client._service._reader.crowd(client._clock())
+    client._service._reader.note_contention(client._clock())
     client._service.wake()
     until(lambda: role.ours)
     turns = role.turns

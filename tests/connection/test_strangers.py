@@ -118,7 +118,7 @@ def test_a_call_waits_on_when_a_stranger_comes_before_the_group_was_ever_reached
     second.secret = bytes([7] * 32)
     client = make_client(fake, second, lease=1.0)
     waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
-    until(lambda: client._service.dialer._route.was_away(second.address))
+    until(lambda: client._service.dialer._route.was_unreachable(second.address))
     second.deaf = False
     until(lambda: isinstance(client._service.dialer.trouble, NotAuthenticated))
     met = second.connections

@@ -36,7 +36,7 @@ class Server:
             chain=header.chain,
             configuration=header.configuration,
             promised=header.promised,
-            leap=lambda settings: settings + b"leap",
+            raise_fence_floor=lambda settings: settings + b"leap",
             timing=Timing(),
             luck=lambda: 0.5,
             now_ms=bench.now_ms,

@@ -19,7 +19,7 @@ from dthreading.wire.group_ids import descends
 from dthreading.wire.keys import Key
 from replicas.daemon.database import saved_states, tables
 from replicas.daemon.database.tables import FORMAT, Tables
-from replicas.daemon.exits import CannotGoOn
+from replicas.daemon.exits import FatalError
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
@@ -83,7 +83,7 @@ def test_a_port_is_no_password() -> None:
 @pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
 def test_a_password_that_breaks_its_url_is_not_shown(password: str) -> None:
     """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
-    with pytest.raises(CannotGoOn, match="%2F") as refused:
+    with pytest.raises(FatalError, match="%2F") as refused:
         Tables(f"postgresql://me:{password}@db/x")
     assert "hush" not in str(refused.value)
 
@@ -198,7 +198,7 @@ def test_no_step_waits_for_ever(postgres: Postgres, monkeypatch: pytest.MonkeyPa
     with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
         url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
         machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
-        with pytest.raises(CannotGoOn, match="has not answered within 1 s"):
+        with pytest.raises(FatalError, match="has not answered within 1 s"):
             saved_states.restore(url, machine, "former", 0)
         for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
             swallower.word = word

@@ -153,4 +153,4 @@ def test_a_release_of_a_kept_semaphore_is_not_answered_early(bench: Bench, ann: 
     """The keeper has all permits by the state, and this may be one too many."""
     permits = ann.attach("BoundedSemaphore", "a", 3)
     permits.keep(TOKEN)
-    assert bench.machine.foresee(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None
+    assert bench.machine.predict_answer(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None

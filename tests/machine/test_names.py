@@ -358,7 +358,7 @@ def test_a_copy_of_an_attachment_that_there_was_no_room_for_attaches_nothing(ben
 
 def test_what_is_said_by_name_is_measured_in_bytes() -> None:
     """So it is on the wire and in the memory of all replicas, whatever the alphabet."""
-    judge = prechecks.objection
+    judge = prechecks.refusal_reason
     name, label = "\u00e4" * (NAME_BYTES_MAX // 2), "\u00e4" * (LABEL_BYTES_MAX // 2)
     assert judge(wire.Open(b"n", 1000, name, label)) is None
     assert judge(wire.Open(b"n", 1000, name, label + "x")) == "limit"

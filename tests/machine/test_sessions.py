@@ -343,7 +343,7 @@ def test_bytes_that_are_no_command_do_nothing(bench: Bench) -> None:
 
 def test_cheap_refusals() -> None:
     """What is not worth an entry of the log."""
-    check = prechecks.objection
+    check = prechecks.refusal_reason
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
     assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
     assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * 17, False)) == "limit"

@@ -21,7 +21,7 @@ from dthreading.primitives.interpreter import (
     Forwarded,
     exhaust,
     holder_of,
-    in_one_step,
+    run_uninterrupted,
     wait_for_exits,
 )
 
@@ -87,7 +87,7 @@ def interrupt():
 def test_no_interrupt_comes_between_steps_of_c(interrupt):
     results = []
     with pytest.raises(KeyboardInterrupt):
-        in_one_step((interrupt, int), results)
+        run_uninterrupted((interrupt, int), results)
     assert results == [None, 0]
 
 

@@ -30,7 +30,7 @@ def kept(now: list[float]) -> tuple[KeptLock, Holds]:
     session.step(Opened(b"nonce", SESSION, 10_000), 0.0)
     holds = Holds(outlives_proxies=False)
     local = KeptLock(client, session, holds, Pin(Target("", "x", "Lock", (), Lifetime.NAMED)))
-    local.look(0.0)
+    local.step(0.0)
     session.step(Reply(0, 1, Status.OK, FENCE), 0.0)
     local.release()
     return local, holds

@@ -150,7 +150,7 @@ class Group:
             if type(message) in self.held:
                 self.queue.append((source, target, message))
             elif (source, target) not in self.cut and target in self.replicas:
-                self.replicas[target].peer_said(source, message)
+                self.replicas[target].on_peer_message(source, message)
                 self.take(target)
 
     def pass_ms(self, span_ms: int, *, step_ms: int = 20) -> None:
@@ -174,7 +174,7 @@ class Group:
 
     def say(self, number: int, connection: int, message: Any) -> None:
         """A client on `connection` says something to a replica, and everything that follows from it happens."""
-        self.replicas[number].client_said(connection, message, codec.encode(message))
+        self.replicas[number].on_client_message(connection, message, codec.encode(message))
         self.settle()
 
     def open(self, number: int, connection: int) -> int:

@@ -91,7 +91,7 @@ def test_whoever_comes_from_the_future_costs_so_many_links() -> None:
     replica = Group(1).replicas[1]
     known = replica.known_peers
     for number in range(100, 100 + 3 * MET_MAX):
-        assert known.objection(number, b"x", replica.machine) is None
+        assert known.refusal_reason(number, b"x", replica.machine) is None
         known.met(number, f"h:{number}", replica.machine)
     known.met(99 + 3 * MET_MAX, "moved:1", replica.machine)
     links = known.links(replica.machine)
@@ -105,7 +105,7 @@ def test_two_operators_who_delete_the_same_at_one_time_are_answered_both(group: 
         for leaves in (False, True):
             for connection in (20, 21):
                 query = wire.Query(connection, "delete", ("test", "x"))
-                group.replicas[number].client_said(connection, query, codec.encode(query))
+                group.replicas[number].on_client_message(connection, query, codec.encode(query))
             if leaves:
                 group.replicas[number].client_gone(21)
             group.settle()

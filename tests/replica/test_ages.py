@@ -13,7 +13,7 @@ def test_an_age_lies_between_two_looks() -> None:
     ages = Ages()
     ages.due_ms = 1_000
     for now_ms, fence in (1_000, 5), (2_000, 5), (3_000, 8), (4_000, 8):
-        ages.look(10 * fence, fence, 0, now_ms)
+        ages.sample(10 * fence, fence, 0, now_ms)
     assert ages.of_fence(8, 10_000) == (7_000, 8_000)
     assert ages.of_slot(61, 10_000) == (7_000, 8_000)
     assert ages.of_fence(5, 10_000) == (9_000, None)
@@ -25,11 +25,11 @@ def test_an_age_lies_between_two_looks() -> None:
 def test_what_was_decided_while_this_replica_was_away_is_older_than_it_looks() -> None:
     """It hears nothing for a minute, or finds that it lacks entries, and takes them in."""
     ages = Ages()
-    ages.look(10, 1, 10, 1_000)
-    ages.look(10, 1, 50, 2_000)  # others are further
-    ages.look(40, 4, 50, 3_000)
-    ages.look(40, 4, 50, 60_000)  # it has heard no leader for long
-    ages.look(50, 5, 50, 61_000)
+    ages.sample(10, 1, 10, 1_000)
+    ages.sample(10, 1, 50, 2_000)  # others are further
+    ages.sample(40, 4, 50, 3_000)
+    ages.sample(40, 4, 50, 60_000)  # it has heard no leader for long
+    ages.sample(50, 5, 50, 61_000)
     age = ages.of_fence(4, 62_000)
     assert age == (1_000, 60_000)
     assert age.told() == {"for_s": 1.0, "or_longer": True}
@@ -42,7 +42,7 @@ def test_looks_of_years_fit_and_tell_each_age_to_a_hundredth() -> None:
         step += 1
         now_ms += LOOK_MS if step < 5_000 else max(LOOK_MS, now_ms // 2_000)  # as seldom as still makes old ones thin
         ages.due_ms = now_ms
-        ages.look(step, now_ms, 0, now_ms)
+        ages.sample(step, now_ms, 0, now_ms)
         assert len(ages._samples) <= SAMPLES_MAX
     for ago_ms in 10_000, 3_600_000, 40 * 86_400_000, YEAR_MS:
         least_ms, most_ms = ages.of_fence(now_ms - ago_ms, now_ms)

@@ -238,7 +238,7 @@ def test_one_that_writes_its_digests_differently_is_not_compared() -> None:
     group.cut.clear()
     for number in group.replicas:
         if number != other:
-            group.replicas[number].peer_said(other, Account(slot, FORM + 1, b""))
+            group.replicas[number].on_peer_message(other, Account(slot, FORM + 1, b""))
     group.pass_ms(PATIENCE_MS + 500)
     assert not group.verdicts()
     assert not group.notices(group.chief)
@@ -268,7 +268,7 @@ def test_an_account_that_comes_before_the_own_one_is_kept_however_many_there_wer
     auditing = group.replicas[late]._auditor
     assert len(auditing._slots) == KEPT
     slot = group.replicas[late].machine.applied + 1
-    group.replicas[late].peer_said(group.chief, Account(slot, FORM, b""))
+    group.replicas[late].on_peer_message(group.chief, Account(slot, FORM, b""))
     assert auditing._slots[slot].accounts == {group.chief: b""}
     assert len(auditing._slots) == KEPT
 

@@ -154,7 +154,7 @@ class Boxes(Group):
     def run(self) -> None:
         """All that they have."""
         while busy := self.hand():
-            self.replicas[busy[0][0]].host_said(busy[0][1], self.hosts[busy[0]].take())
+            self.replicas[busy[0][0]].on_host_message(busy[0][1], self.hosts[busy[0]].take())
             self.settle()
 
     def answers(self, connection: int = 1) -> dict[int, Any]:
@@ -208,7 +208,7 @@ def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxe
     for call_slot in (0, 2):
         ((_, host),) = boxes.hand()
         (run,) = boxes.replicas[boxes.at]._executor._hosts[host].runs
-        boxes.replicas[boxes.at].host_said(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
+        boxes.replicas[boxes.at].on_host_message(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
         boxes.settle()
     boxes.call(9, "look", "all")
     boxes.run()
@@ -218,7 +218,7 @@ def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxe
 def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
     boxes.call(0, "call", "put", 0)
     ((_, host),) = boxes.hand()
-    boxes.replicas[boxes.at].host_said(host, Failed(0, MAKING, "internal", "has no host"))
+    boxes.replicas[boxes.at].on_host_message(host, Failed(0, MAKING, "internal", "has no host"))
     boxes.pass_ms(1_000)
     assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
 

@@ -180,7 +180,7 @@ def test_a_circle_that_would_go_on_once_another_deadlock_has_ended_is_none(group
 
 def test_nobody_is_told_of_namespaces_that_are_not_his(group: Group) -> None:
     """Neither of a program there, nor of an object."""
-    group.replicas[1].client_may(1, Rights("client", ("test",), "the grant 7"))
+    group.replicas[1].set_client_rights(1, Rights("client", ("test",), "the grant 7"))
     limited, foreign, near = Client(group, 1), Client(group, 2, "billing"), Client(group, 3)
     for client, name in ((limited, "a"), (foreign, "billing/secret"), (near, "c")):
         client.takes(name)
@@ -243,7 +243,7 @@ def test_a_crowd_behind_it_costs_nothing_and_many_are_found_in_slices(monkeypatc
         many.takes(f"own {thread}", f"own {thread}", thread=thread)
     for thread in range(1, 20_001):
         call = crowd.call(thread, "own 1", "acquire", True, thread)
-        replica.client_said(crowd.connection, call, codec.encode(call))
+        replica.on_client_message(crowd.connection, call, codec.encode(call))
     group.settle()
     looks = [0]
 

@@ -58,8 +58,8 @@ def test_answers_and_ends_that_fell_into_the_gap_are_told() -> None:
     other = next(number for number in group.replicas if number not in (leader, behind))
     # The waiting one lives on, by way of its keepalives; of the other nothing is heard for a lease.
     for beat in range(1, 2 * TTL_MS // 1000):
-        group.replicas[leader].peer_said(other, ConfirmKeepalive(waiter, beat))
-        group.replicas[leader].peer_said(other, ConfirmKeepalive(holder, beat))
+        group.replicas[leader].on_peer_message(other, ConfirmKeepalive(waiter, beat))
+        group.replicas[leader].on_peer_message(other, ConfirmKeepalive(holder, beat))
         group.pass_ms(1000)
     assert silent not in group.replicas[leader].machine.sessions
     assert waiter in group.replicas[leader].machine.sessions
@@ -80,7 +80,7 @@ def test_what_waits_to_be_applied_behind_a_snapshot_is_applied_after_it() -> Non
     durable = Durable(promised=ballot, entries=entries)
     paxos = Paxos(replica=1, configuration=members, durable=durable, timing=Timing(), luck=lambda: 0.5, now_ms=0)
     core = Replica(paxos=paxos, machine=Machine(members), namespace_term_ms=5_000, now_ms=0, life=0)
-    core.peer_said(2, Accept(ballot, 1, 5, bytes([noop]), (b"",), 4, chain, 0))
+    core.on_peer_message(2, Accept(ballot, 1, 5, bytes([noop]), (b"",), 4, chain, 0))
     output = core.take()
     assert output.send_after_sync
     assert core.machine.applied == 0, "the acknowledgement comes first"
@@ -148,11 +148,11 @@ def test_a_leap_to_the_very_entry_that_takes_one_out_does_not_show_that_the_chan
     page = paxos._log.span(slot + 1, paxos.chosen)
     assert page
     for code in (LATER, REMOVED):
-        objection = core.known_peers.objection(out, b"%d" % out, core.machine)
+        objection = core.known_peers.refusal_reason(out, b"%d" % out, core.machine)
         assert objection is not None
         assert objection.code == code
         kinds, values = bytes([entry.kind for entry in page]), tuple(entry.value for entry in page)
-        core.peer_said(leader, Chosen(slot + 1, kinds, values, paxos.chosen, paxos.promised))
+        core.on_peer_message(leader, Chosen(slot + 1, kinds, values, paxos.chosen, paxos.promised))
         core.synced(core.take().batch)
 
 
@@ -186,11 +186,11 @@ def test_a_reign_that_begins_anew_takes_nothing_in_the_middle_of_a_stream() -> N
     group.held = {Forward}
     core = group.replicas[leader]
     before = core.paxos.ballot
-    core.peer_said(other, Refuse(Ballot(before.round + 3, other), 0))
+    core.on_peer_message(other, Refuse(Ballot(before.round + 3, other), 0))
     group.pass_ms(100)
     assert core.paxos.ready
     assert core.paxos.ballot > before
-    core.peer_said(other, Forward(last.stream, last.number + 1, (b"overtaken",)))
+    core.on_peer_message(other, Forward(last.stream, last.number + 1, (b"overtaken",)))
     assert b"overtaken" not in core._to_propose
 
 

@@ -36,7 +36,7 @@ def test_time_slept_through_is_charged_to_nobody() -> None:
     """A leader that was paused has not been listening: every deadline moves on by the pause."""
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
-    leases.slept(1000)
+    leases.extend_all(1000)
     assert leases.due(1099, ALL) == []
     leases.renew(2, heard_ms=1099, term_ms=100)
     assert leases.due(1100, ALL) == [1]
@@ -70,7 +70,7 @@ def test_agrees_with_a_plain_table(steps: list[tuple[int, int, int, str]]) -> No
             leases.drop(key)
             plain.pop(key, None)
         elif what == "s":
-            leases.slept(advance)
+            leases.extend_all(advance)
             slept += advance
         else:
             due = {other for other, deadline in plain.items() if deadline <= now - slept}
@@ -146,9 +146,9 @@ def test_a_session_that_is_silent_for_half_its_lease_is_endangered() -> None:
     heard, silent = group.open(leader, 1), group.open(leader, 2)
     leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     half = group.now_ms + TTL_MS // 2
-    assert leadership.endangered((heard, silent), half) == 0
-    assert leadership.endangered((heard, silent), half + 1) == 2
+    assert leadership.count_in_jeopardy((heard, silent), half) == 0
+    assert leadership.count_in_jeopardy((heard, silent), half + 1) == 2
     assert leadership.heard(PendingKeepalive(None, heard, 1, half))
-    assert leadership.endangered((heard, silent), half + 1) == 1
+    assert leadership.count_in_jeopardy((heard, silent), half + 1) == 1
     leadership.expired(half + 60_000, 60_000)
-    assert leadership.endangered((heard, silent), half + 60_000) == 0
+    assert leadership.count_in_jeopardy((heard, silent), half + 60_000) == 0

@@ -154,7 +154,7 @@ def test_one_that_loads_a_snapshot_is_not_near_however_few_entries_it_lacks() ->
     assert changing is not None
     assert changing.is_near(two, made.now_ms)
     applied = made.replicas[two].machine.applied
-    made.replicas[leader].peer_said(two, Learning(applied, 1_000, 1_000_000))
+    made.replicas[leader].on_peer_message(two, Learning(applied, 1_000, 1_000_000))
     assert changing.is_here(two, made.now_ms)
     assert not changing.is_near(two, made.now_ms)
 
@@ -179,8 +179,8 @@ def test_a_fetched_snapshot_tells_how_much_of_it_is_here() -> None:
     assert fetching.received == (0, 0)
     fetching.want(1, 1000)
     assert fetching.received == (0, 0)
-    fetching.came(1, SnapshotPart(7, b"", 0, bytes(10), False, 25), 0, 1000)
-    fetching.came(1, SnapshotPart(7, b"", 10, bytes(10), False, 25), 0, 1000)
+    fetching.on_part(1, SnapshotPart(7, b"", 0, bytes(10), False, 25), 0, 1000)
+    fetching.on_part(1, SnapshotPart(7, b"", 10, bytes(10), False, 25), 0, 1000)
     assert fetching.received == (20, 25)
     fetching.done()
     assert fetching.received == (0, 0)
@@ -246,7 +246,7 @@ def test_two_who_are_asked_for_at_one_time_are_one_too_many(side_by_side: bool) 
     made, leader = group(6)
     for name in ("r7", "r8"):
         query = wire.Query(1, "members.add", (name, name.encode()))
-        made.replicas[leader].client_said(-2, query, codec.encode(query))
+        made.replicas[leader].on_client_message(-2, query, codec.encode(query))
     made.settle()
     for number in (7, 8):
         made.start(Admission(number, made.replicas[leader].paxos.configuration, ()))
@@ -478,7 +478,7 @@ def test_a_leader_that_has_just_handed_over_does_not_say_that_it_leads() -> None
     other = leader % 3 + 1
     core = made.replicas[leader]
     for number, target in enumerate((other, leader), 1):
-        core.client_said(-1, wire.Query(number, "members.transfer", (str(target), 0)), made.now_ms)
+        core.on_client_message(-1, wire.Query(number, "members.transfer", (str(target), 0)), made.now_ms)
     made.settle()
     answers = [message.value for message in made.said[-1] if isinstance(message, wire.Answer)]
     assert answers[-1]["say"] != f"replica {leader} leads"
@@ -554,7 +554,7 @@ def test_a_newcomer_finds_a_group_of_which_nobody_is_left_whom_it_was_formed_wit
         made.pass_ms(200)
         if made.queue:
             source, _, page = made.queue[0]
-            newcomer.peer_said(source, page)
+            newcomer.on_peer_message(source, page)
             made.take(three)
         made.queue.clear()  # its next question gets lost, and it has to think of somebody to ask
     assert newcomer.paxos.configuration.ids == (two, three)
@@ -590,7 +590,7 @@ def test_a_removed_replica_is_told_so_only_when_the_change_is_over() -> None:
     seen = set()
     for _ in range(300):
         made.pass_ms(20)
-        objection = core.known_peers.objection(1, b"1", core.machine)
+        objection = core.known_peers.refusal_reason(1, b"1", core.machine)
         if objection is not None:
             seen.add(objection.code)
             over = core.paxos.chosen > core.known_peers.ruling_since
@@ -599,8 +599,8 @@ def test_a_removed_replica_is_told_so_only_when_the_change_is_over() -> None:
     assert REMOVED in seen
     assert made.leader() == two
     assert one.paxos.role is Role.LEARNER
-    assert core.known_peers.objection(2, b"other", core.machine).code == "wrong_group"  # type: ignore[union-attr]
-    assert core.known_peers.objection(99, b"from the future", core.machine) is None
+    assert core.known_peers.refusal_reason(2, b"other", core.machine).code == "wrong_group"  # type: ignore[union-attr]
+    assert core.known_peers.refusal_reason(99, b"from the future", core.machine) is None
 
 
 # --- the roster -------------------------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ class Machine:
         self.leader = self.group.leader()
         self.here, self.other = (one for one in self.group.replicas if one != self.leader)
         self.core = self.group.replicas[self.here]
-        self.core.lives_in(HOME)
+        self.core.set_pid_space(HOME)
         self.group.settle()
 
     def opens(self, at: int, connection: int = 7, home: bytes = HOME) -> int:
@@ -165,7 +165,7 @@ def test_a_replica_that_starts_watches_those_who_are_there() -> None:
     machine = Machine()
     session = machine.opens(machine.other)
     third = machine.group.replicas[machine.other]
-    third.lives_in(HOME)
+    third.set_pid_space(HOME)
     output: ReplicaOutput = third.take()
     assert output.processes == {session: PROCESS}
 

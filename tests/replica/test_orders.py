@@ -44,7 +44,7 @@ def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
     fence = lock(group, leader).fence
     for number in 1, 2:
         query = wire.Query(number, "release", ("test", "x", fence, "somebody"))
-        group.replicas[asked].client_said(OPERATOR, query, b"")
+        group.replicas[asked].on_client_message(OPERATOR, query, b"")
     group.settle()
     assert answers(group) == {1: True, 2: True}
     group.pass_ms(500)  # a follower hears of the last one with the next heartbeat
@@ -81,7 +81,7 @@ def test_what_nobody_honest_asks_does_not_come_into_the_log(words: tuple[object,
     group = Group()
     leader = group.leader()
     with pytest.raises(ProtocolError):
-        group.replicas[leader].client_said(OPERATOR, wire.Query(1, "release", words), b"")
+        group.replicas[leader].on_client_message(OPERATOR, wire.Query(1, "release", words), b"")
 
 
 def test_who_has_no_way_to_speak_of_the_lock_keeps_it() -> None:

@@ -29,7 +29,7 @@ def sets_and_asks(group: Group, number: int, session: int) -> None:
     """In one breath, on two call slots: as a thread does whose former call was given up."""
     for call_slot, operation in enumerate(("set", "is_set")):
         call = wire.Call(session, call_slot, 1, 1, operation, (), False)
-        group.replicas[number].client_said(number, call, codec.encode(call))
+        group.replicas[number].on_client_message(number, call, codec.encode(call))
     group.settle()
     group.pass_ms(500)
 
@@ -88,7 +88,7 @@ def test_a_read_of_a_lock_that_has_become_kept_meanwhile_waits_for_the_keepers_w
 
     def say(*calls: wire.Call) -> None:
         for call in calls:
-            group.replicas[leader].client_said(1, call, codec.encode(call))
+            group.replicas[leader].on_client_message(1, call, codec.encode(call))
         group.settle()
         group.pass_ms(500)
 

@@ -32,9 +32,9 @@ def _becomes_leader(core: Replica) -> Entry:
     """What it proposes first."""
     core.tick(260)
     (ballot,) = {message.ballot for _, message in core.take().send_now if isinstance(message, PreVote)}
-    core.peer_said(2, PreVoteGranted(ballot, 5))
+    core.on_peer_message(2, PreVoteGranted(ballot, 5))
     core.synced(core.take().batch)
-    core.peer_said(2, Promise(ballot, 6, (), 5, (), 0))
+    core.on_peer_message(2, Promise(ballot, 6, (), 5, (), 0))
     return core.paxos._log.get(6)
 
 
@@ -62,16 +62,16 @@ def test_a_leader_that_proposes_the_reign_of_another_of_its_round_again_does_not
     core.tick(260)
     core.take()
     ballot = Ballot(12, 3)
-    core.peer_said(2, PreVoteGranted(ballot, 0))
+    core.on_peer_message(2, PreVoteGranted(ballot, 0))
     core.synced(core.take().batch)
-    core.peer_said(2, Promise(ballot, 1, (Entry(1, other, EntryKind.LEADS, encode_ballot(other)),), 0, (), 0))
+    core.on_peer_message(2, Promise(ballot, 1, (Entry(1, other, EntryKind.LEADS, encode_ballot(other)),), 0, (), 0))
     core.synced(core.take().batch)
-    core.peer_said(2, Accepted(ballot, 1, 1, 0))
+    core.on_peer_message(2, Accepted(ballot, 1, 1, 0))
     core.take()
     assert core.paxos.leads
     assert core.machine.ballot_in_force == other
     assert core._leadership is None
-    core.peer_said(2, Accepted(ballot, 2, 2, 0))
+    core.on_peer_message(2, Accepted(ballot, 2, 2, 0))
     core.take()
     assert core.machine.ballot_in_force == ballot
     assert core._leadership is not None

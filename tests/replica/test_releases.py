@@ -273,7 +273,7 @@ def test_a_notify_is_answered_early_to_the_holder_alone() -> None:
 def test_what_was_on_its_way_before_may_have_it_refused() -> None:
     two = Two()
     forced = two.words(BOB, "release", None)
-    two.core.client_said(BOB, forced, codec.encode(forced))
+    two.core.on_client_message(BOB, forced, codec.encode(forced))
     assert two.release() == [EARLY, (Status.ERROR, ("runtime", "release unlocked lock", ()))]
 
 

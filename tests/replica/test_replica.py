@@ -262,7 +262,7 @@ def test_a_resume_that_was_chosen_first_outlives_the_expiry_and_is_acknowledged_
     group.queue.clear()
     group.held = set()
     # In one turn: the Resume arrives, and then the look at the leases finds this one over.
-    replica.peer_said(follower, forwards[0][2])
+    replica.on_peer_message(follower, forwards[0][2])
     replica.tick(group.now_ms + 110)
     group.settle()
     assert session in replica.machine.sessions
@@ -308,7 +308,7 @@ def test_a_deposed_leaders_expiry_is_ignored() -> None:
     group.pass_ms(3_000)
     group.cut.clear()
     successor = group.leader()
-    group.replicas[successor].peer_said(leader, Forward(1, 0, tuple(proposals)))
+    group.replicas[successor].on_peer_message(leader, Forward(1, 0, tuple(proposals)))
     group.settle()
     assert session in group.replicas[successor].machine.sessions
 
@@ -389,7 +389,7 @@ def test_a_read_sees_what_its_own_session_did_before_it() -> None:
     replica = group.replicas[leader]
     for number, operation in ((1, "set"), (2, "is_set")):
         call = wire.Call(session, number, 1, 1, operation, (), False)
-        replica.client_said(7, call, wire_bytes(call))
+        replica.on_client_message(7, call, wire_bytes(call))
     group.settle()
     assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
@@ -423,22 +423,24 @@ def test_no_end_of_a_leadership_loses_a_read(when: str, successor: str) -> None:
     group.held = {paxos.Accepted}
     for call_slot, operation in ((1, "set"), (2, "is_set")):
         call = wire.Call(session, call_slot, 1, 1, operation, (), False)
-        replica.client_said(7, call, wire_bytes(call))
+        replica.on_client_message(7, call, wire_bytes(call))
     group.settle()
     answers = [(source, message) for source, _, message in group.queue]
     group.queue.clear()
     if when != "asked":
         for source, answer in answers:
-            replica.peer_said(source, answer._replace(upto=replica.paxos.chosen))  # their disks are not as fast
+            replica.on_peer_message(source, answer._replace(upto=replica.paxos.chosen))  # their disks are not as fast
     if when == "confirmed too early":
         group.take(leader)
         assert replica._leadership is not None
         assert replica._leadership._waiting
     chosen, higher = replica.paxos.chosen, Ballot(replica.paxos.ballot.round + 1, other)
     if successor == "unknown":
-        replica.peer_said(other, paxos.Refuse(higher, 0))
+        replica.on_peer_message(other, paxos.Refuse(higher, 0))
     else:
-        replica.peer_said(other, paxos.Accept(higher, chosen + 1, chosen + 1, b"", (), chosen, replica.paxos.chain, 0))
+        replica.on_peer_message(
+            other, paxos.Accept(higher, chosen + 1, chosen + 1, b"", (), chosen, replica.paxos.chain, 0)
+        )
     assert replica._leadership is None
     assert replica.paxos.leader == (None if successor == "unknown" else other)
     group.held = set()
@@ -518,7 +520,7 @@ def test_two_who_delete_the_same_at_one_time_are_answered_both() -> None:
     leader = group.leader()
     for number in (1, 2):
         query = wire.Query(number, "delete", ("test", "x"))
-        group.replicas[leader].client_said(9, query, wire_bytes(query))
+        group.replicas[leader].on_client_message(9, query, wire_bytes(query))
     group.settle()
     assert group.said[9] == [wire.Answer(1, False), wire.Answer(2, False)]
 
@@ -531,7 +533,7 @@ def test_who_deletes_is_answered_for_the_object_of_that_namespace() -> None:
     group.attach(leader, 7, session)
     for connection, namespace in ((8, "test"), (9, "other")):
         query = wire.Query(1, "delete", (namespace, "x"))
-        group.replicas[leader].client_said(connection, query, wire_bytes(query))
+        group.replicas[leader].on_client_message(connection, query, wire_bytes(query))
     group.settle()
     assert group.said[8] == [wire.Answer(1, True)]
     assert group.said[9] == [wire.Answer(1, False)]

@@ -18,7 +18,7 @@ def opened(rights: Rights = ORDERS) -> tuple[Group, int, int]:
     """A group, its leader, and a session of a client with these rights."""
     group = Group()
     leader = group.leader()
-    group.replicas[leader].client_may(CONNECTION, rights)
+    group.replicas[leader].set_client_rights(CONNECTION, rights)
     return group, leader, group.open(leader, CONNECTION)
 
 
@@ -37,7 +37,7 @@ def refusals(group: Group, connection: int) -> list[Any]:
 def test_a_session_in_another_namespace_is_refused_by_name() -> None:
     group = Group()
     leader = group.leader()
-    group.replicas[leader].client_may(CONNECTION, ORDERS)
+    group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
     group.say(leader, CONNECTION, wire.Open(b"n", TTL_MS, "billing", "a test"))
     (refusal,) = refusals(group, CONNECTION)
     assert refusal.code == "not_allowed"
@@ -51,7 +51,7 @@ def test_what_follows_a_refusal_on_the_same_connection_has_no_more_rights() -> N
     group = Group()
     leader = group.leader()
     replica = group.replicas[leader]
-    replica.client_may(CONNECTION, ORDERS)
+    replica.set_client_rights(CONNECTION, ORDERS)
     for nonce in (b"1", b"2"):
         group.say(leader, CONNECTION, wire.Open(nonce, TTL_MS, "billing", "a test"))
     assert len(refusals(group, CONNECTION)) == 2
@@ -79,7 +79,7 @@ def test_a_session_that_has_used_another_namespace_does_not_come_back_with_less_
     session = group.open(leader, 1)
     group.say(leader, 1, attach(session, 1, "billing"))
     group.say(leader, 1, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
-    group.replicas[leader].client_may(CONNECTION, ORDERS)
+    group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
     group.say(leader, CONNECTION, wire.Resume(session, b"nonce 1"))
     (refusal,) = refusals(group, CONNECTION)
     assert "'billing'" in refusal.reason

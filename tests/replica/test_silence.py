@@ -83,7 +83,7 @@ def test_a_new_leader_acknowledges_nobody_of_whom_the_log_does_not_know() -> Non
     assert leadership is not None
     keepalive = PendingKeepalive(None, session, 1, group.now_ms)
     assert not leadership.heard(keepalive)
-    (body,) = leadership.news()
+    (body,) = leadership.entries_to_propose()
     assert log_commands.codec.decode(body) == log_commands.Hears((session,), *replica.paxos.ballot)
     replica._submit(body, None)
     group.settle()

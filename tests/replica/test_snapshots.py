@@ -143,9 +143,9 @@ def test_parts_are_asked_for_one_after_the_other() -> None:
     fetching = SnapshotFetch()
     assert fetching.want(2, 0) == [(2, SnapshotRequest(0, 0))]
     first, second = part(50, 0, b"abc", total=5), part(50, 3, b"de", last=True, total=5)
-    assert fetching.came(2, first, 10, 1) == ([KeepSnapshotPart(2, first)], [(2, SnapshotRequest(50, 3))])
+    assert fetching.on_part(2, first, 10, 1) == ([KeepSnapshotPart(2, first)], [(2, SnapshotRequest(50, 3))])
     assert fetching.received == (3, 5)
-    assert fetching.came(2, second, 10, 2) == ([KeepSnapshotPart(2, second)], [])
+    assert fetching.on_part(2, second, 10, 2) == ([KeepSnapshotPart(2, second)], [])
     assert fetching.want(2, 2 + INSTALL_MS - 1) == [], "it is being checked and loaded"
     assert fetching.want(2, 2 + INSTALL_MS) == [(2, SnapshotRequest(0, 0))]
 
@@ -154,20 +154,20 @@ def test_a_part_that_does_not_come_is_given_up_after_a_while() -> None:
     """And all begins anew: its peer may have another by now."""
     fetching = SnapshotFetch()
     fetching.want(2, 0)
-    fetching.came(2, part(50, 0, b"abc"), 10, 5)
+    fetching.on_part(2, part(50, 0, b"abc"), 10, 5)
     assert fetching.want(2, 5 + PART_RETRY_MS - 1) == []
     assert fetching.want(3, 5 + PART_RETRY_MS) == [(3, SnapshotRequest(0, 0))]
-    assert fetching.came(2, part(50, 3, b"de"), 10, 5 + PART_RETRY_MS) == ([], []), "the one who was asked before"
+    assert fetching.on_part(2, part(50, 3, b"de"), 10, 5 + PART_RETRY_MS) == ([], []), "the one who was asked before"
     assert fetching.received[0] == 0
 
 
 def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together() -> None:
     fetching = SnapshotFetch()
     fetching.want(2, 0)
-    fetching.came(2, part(50, 0, b"abc"), 10, 1)
+    fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
     newer = part(60, 0, b"xyz")
-    assert fetching.came(2, newer, 10, 2) == ([KeepSnapshotPart(2, newer)], [(2, SnapshotRequest(60, 3))])
-    assert fetching.came(2, part(50, 3, b"de"), 10, 3) == ([], [])
+    assert fetching.on_part(2, newer, 10, 2) == ([KeepSnapshotPart(2, newer)], [(2, SnapshotRequest(60, 3))])
+    assert fetching.on_part(2, part(50, 3, b"de"), 10, 3) == ([], [])
     assert fetching.received == (0, 0), "nothing is on its way any more"
     assert fetching.want(2, 4) == [(2, SnapshotRequest(0, 0))], "and nothing is waited for"
 
@@ -178,8 +178,8 @@ def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together()
 def test_what_does_not_continue_or_is_behind_us_is_not_kept(wrong: SnapshotPart) -> None:
     fetching = SnapshotFetch()
     fetching.want(2, 0)
-    fetching.came(2, part(50, 0, b"abc"), 10, 1)
-    assert fetching.came(2, wrong, 10, 2) == ([], [])
+    fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
+    assert fetching.on_part(2, wrong, 10, 2) == ([], [])
     assert fetching.want(2, 3) == [(2, SnapshotRequest(0, 0))]
 
 
@@ -207,7 +207,7 @@ def test_whatever_gets_lost_doubled_or_mixed_a_whole_is_one_snapshot_without_a_g
         asked = []
         while late and luck.random() < 0.9:
             peer, answer = late.pop(luck.randrange(len(late)))
-            work, more = fetching.came(peer, answer, 30, now_ms)
+            work, more = fetching.on_part(peer, answer, 30, now_ms)
             asked += more  # type: ignore[arg-type]
             for piece_kept in work:
                 assert isinstance(piece_kept, KeepSnapshotPart)

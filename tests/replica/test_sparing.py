@@ -71,7 +71,7 @@ def test_whoever_asks_finds_it_free(at: str, known: str, operation: str, argumen
     clients.leases_pass((replica, 8, other))
     assert clients.lives
     if known == "only now":
-        group.replicas[replica].client_said(8, attach, codec.encode(attach))
+        group.replicas[replica].on_client_message(8, attach, codec.encode(attach))
     call = wire.Call(other, 0, 1, 1, operation, arguments, False)
     group.say(replica, 8, call)
     group.pass_ms(300)

@@ -163,7 +163,7 @@ def test_what_is_kept_of_a_snapshot_is_of_one_and_without_a_gap(steps: list[tupl
                 incoming = part(newest, wanted.offset if is_there or number else 0)
         if incoming is None:
             continue
-        work, requests = fetching.came(2, incoming, 5, now_ms)
+        work, requests = fetching.on_part(2, incoming, 5, now_ms)
         asked += [request for _, request in requests]  # type: ignore[misc]
         for one in work:
             assert isinstance(one, KeepSnapshotPart)

@@ -177,7 +177,7 @@ class HostProcess(Process):
                 replica.client_gone(connection)
             case Said(connection=connection, message=message):
                 if connection in replica.clients.connections or _begins(message):
-                    replica.client_said(connection, message, codec.encode(message))
+                    replica.on_client_message(connection, message, codec.encode(message))
             case Reigns(ballot=ballot):
                 paxos.ballot = ballot
                 replica.check_leader()
@@ -185,7 +185,7 @@ class HostProcess(Process):
                 paxos.entries.append(Entry(SLOT, FIRST, kind, value))
                 view = event.view
             case Passed(source=source, forward=forward):
-                replica.peer_said(source, forward)
+                replica.on_peer_message(source, forward)
             case ("expires", session, stale):
                 live.stale += stale
                 self._expire(replica, session)

@@ -185,7 +185,7 @@ class Replica(Process):
         election = core._election
         election.leader, election._heard_ms, election._timeout_ms = None, 0, TIMING.election_ms
         election.deadline_ms = NOW + TIMING.election_ms
-        core._polled = core.calm_until_ms = 0
+        core._polled = core.idle_until_ms = 0
         core._catch_up._asked_ms = NOW - 2 * TIMING.heartbeat_ms  # another question may be asked at once
         if core._leadership is not None:
             for follower in core._leadership.followers.values():

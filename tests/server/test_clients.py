@@ -59,13 +59,13 @@ class FakeHost:
     def now_s(self) -> float:
         return self.clock_s
 
-    def stranger_came(self) -> None:
+    def on_connection_accepted(self) -> None:
         pass
 
     def welcome(self) -> Welcome:
         return Welcome("c", 1, "", ())
 
-    def client_said(self, connection: int, message: object, body: bytes) -> None:
+    def on_client_message(self, connection: int, message: object, body: bytes) -> None:
         assert decode(body) == message
         self.heard.append(message)
         if isinstance(message, Keepalive):
@@ -79,7 +79,7 @@ class FakeHost:
             raise ProtocolError("unknown question")
         self.clients.send(connection, Answer(query.number, {}))
 
-    def replica_came(self, connection: object) -> None:
+    def on_replica_connected(self, connection: object) -> None:
         self.replicas.append(connection)
 
 

@@ -74,13 +74,13 @@ def ring():
 loop = Loop()
 watch = garbage_collector.GarbageCollector(loop)
 watch.start()
-watch.look()
+watch.search_if_due()
 assert not loop.later, "nothing has grown since"
 most = 0
 for round in range(60):
     kept = [ring() for _ in range(5_000)]       # as old as anything, and then gone
     gc.collect()
-    watch.look()
+    watch.search_if_due()
     while loop.later: loop.later.pop()()
     most = max(most, gc.get_freeze_count())
 assert most < 3 * garbage_collector.SLACK, most

@@ -32,7 +32,7 @@ class Host:
     def fail(self, code: object, sentence: str) -> None:
         raise AssertionError(sentence)
 
-    def is_led(self) -> bool:
+    def has_leader(self) -> bool:
         return False
 
 

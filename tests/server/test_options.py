@@ -85,7 +85,7 @@ def test_the_same_command_on_each_host_finds_the_replica_of_that_host(monkeypatc
 
 
 def test_a_newcomer_is_found_at_the_address_that_faces_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(placement, "_facing", lambda server: "198.51.100.7")
+    monkeypatch.setattr(placement, "_source_address_for", lambda server: "198.51.100.7")
     options = parse(["--join", "198.51.100.1:7450"], {})
     assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
 

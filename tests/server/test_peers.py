@@ -27,7 +27,7 @@ from replicas.daemon.sockets.streams import Server
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot, Configuration
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import REMOVED, Objection
+from replicas.replica.known_peers import REMOVED, PeerRefusal
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, codec
 
 SECRET = bytes(range(32))
@@ -84,33 +84,33 @@ class FakeReplica:
     def now_s(self) -> float:
         return 0.0
 
-    def stranger_came(self) -> None:
+    def on_connection_accepted(self) -> None:
         pass
 
     def welcome(self) -> Welcome:
         return Welcome(self.cluster, self.number, "", ())
 
-    def replica_came(self, connection: Connection) -> None:
+    def on_replica_connected(self, connection: Connection) -> None:
         connection.is_old = self.others_are_old
-        self.peers.came(connection)
+        self.peers.on_connected(connection)
 
     # Host of Peers
 
     def introduction(self, to: int) -> Introduction:
         return Introduction(self.cluster, self.number, b"i", to)
 
-    def introduced(self, introduction: Introduction) -> Objection | None:
+    def introduced(self, introduction: Introduction) -> PeerRefusal | None:
         if introduction.to != self.number:
-            return Objection("wrong_group", f"it means to reach replica {introduction.to}")
+            return PeerRefusal("wrong_group", f"it means to reach replica {introduction.to}")
         if introduction.replica in self.gone:
-            return Objection(REMOVED, f"replica {introduction.replica} was removed")
+            return PeerRefusal(REMOVED, f"replica {introduction.replica} was removed")
         return None
 
     def removed(self, sentence: str) -> None:
         self.told_removed.append(sentence)
         self.changed.set()
 
-    def peer_said(self, source: int, message: object) -> None:
+    def on_peer_message(self, source: int, message: object) -> None:
         self.heard.append((source, message))
         self.changed.set()
 

@@ -18,7 +18,7 @@ def told(outages: WorryLog, seconds: range, **facts: Any) -> list[str]:
     status = {**WELL, "ids": (1, 2, 3), "directory": "/data", "snapshot_bytes": 0, **facts}
     lines = []
     for second in seconds:
-        begun, over = outages.look(second * 1000, list(worries_of(status, 0)), status["ids"])
+        begun, over = outages.update(second * 1000, list(worries_of(status, 0)), status["ids"])
         lines += [*begun, *over]
     return lines
 

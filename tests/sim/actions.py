@@ -145,7 +145,7 @@ def _renew(world: MovingWorld, luck: random.Random) -> Steps:
     if not lost:
         world.lose(host)
     yield luck.randint(0, 2_000_000)
-    if not world.begin_anew(host, luck, replaces=str(replica) if luck.random() < 0.3 else ""):
+    if not world.move_to_new_group(host, luck, replaces=str(replica) if luck.random() < 0.3 else ""):
         return
     answer = yield _replace(world, replica, host)
     if answer.get("done"):

@@ -93,13 +93,13 @@ class ClassHosts:
 
     def _answers(self, number: int, process: _Process, said: bytes) -> None:
         if self._processes.get(number) is process:
-            self._do(lambda core: core.host_said(number, Done(*unpack(said))))
+            self._do(lambda core: core.on_host_message(number, Done(*unpack(said))))
             process.is_busy = False
             self._wake(number, process)
 
     def _died(self, number: int, failure: Failed) -> None:
         del self._processes[number]
-        self._do(lambda core: core.host_said(number, failure))
+        self._do(lambda core: core.on_host_message(number, failure))
 
     def _do(self, action: Any) -> None:
         machine = self._world.hosts[self._node]

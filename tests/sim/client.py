@@ -14,7 +14,7 @@ from typing import Any
 from dthreading.config import PATIENCE_S
 from dthreading.session.calls import READ, RELEASE, PendingCall
 from dthreading.session.core import ClientSession
-from dthreading.session.retry_policy import Deadline, Fate, when_late, when_lost
+from dthreading.session.retry_policy import Deadline, NextStep, when_late, when_lost
 from dthreading.wire.messages import Status
 from tests.sim.dialing import Line
 from tests.sim.group import ConnectionEnded, ToClient
@@ -268,15 +268,15 @@ class SimulatedClient:
         if call.lost:
             self.lost += 1
             deadline = running.deadline
-            fate = when_lost(call, late=deadline is not None and self.now() >= deadline.at(call))
-            self._fated(running, call, fate)
-            if running.released is not None or fate is Fate.LOST:
+            next_step = when_lost(call, late=deadline is not None and self.now() >= deadline.at(call))
+            self._fated(running, call, next_step)
+            if running.released is not None or next_step is NextStep.LOST:
                 outcome = Outcome("lost", None, session)
-            elif fate is Fate.AGAIN:
+            elif next_step is NextStep.AGAIN:
                 self._begin(running)
                 return
             else:
-                assert fate is Fate.VAIN, fate
+                assert next_step is NextStep.VAIN, next_step
                 self._kernel.seen["client: its time was up when its session was lost"] += 1
                 outcome = _expired(ask)
         elif call.error is not None:
@@ -312,7 +312,7 @@ class SimulatedClient:
             running.released = None
             self._go_on(running, Outcome("interrupted", None, outcome.session))
 
-    def _fated(self, running: Running, call: PendingCall, fate: Fate) -> None:
+    def _fated(self, running: Running, call: PendingCall, next_step: NextStep) -> None:
         """For those who watch: that is what becomes of a call whose session was lost."""
 
     def _set_alarm(self, running: Running, seconds: float) -> None:
@@ -330,11 +330,11 @@ class SimulatedClient:
         if session.id and not session.holds(self.now()):
             self._wake()  # whose tick finds that, and loses the call
             return
-        fate = when_late(call, over=False)
-        if fate is Fate.LEAVE:
+        next_step = when_late(call, over=False)
+        if next_step is NextStep.LEAVE:
             self._go_without(running, call)
             return
-        assert fate is Fate.WITHDRAW, "only what parks has a timeout here"
+        assert next_step is NextStep.WITHDRAW, "only what parks has a timeout here"
         self._session_of(call).withdraw(call, ask.policy.expired)
         if ask.policy.patience:
             left = max(0.0, deadline.last - self.now())

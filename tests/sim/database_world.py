@@ -71,7 +71,7 @@ class Server(GroupProgram):
             chain=header.chain,
             configuration=header.configuration,
             promised=header.promised,
-            leap=lambda settings: settings,
+            raise_fence_floor=lambda settings: settings,
             timing=self._timing,
             luck=self._luck.random,
             now_ms=now_ms,

@@ -57,7 +57,7 @@ class Forming:
         self._now_ms = now_ms
         self._formation.tick(now_ms)
 
-    def peer_said(self, source: int, message: Any) -> None:
+    def on_peer_message(self, source: int, message: Any) -> None:
         """Whatever is no status is for a replica, which this is not (yet)."""
         if isinstance(message, FormationStatus):
             self._formation.step(source, message)

@@ -177,7 +177,7 @@ class GroupProgram:
         beginning = {"now_ms": now_ms, "life": life, "genesis": admission.genesis, "seeds": admission.seeds}
         core = Replica(paxos=paxos, machine=machine, namespace_term_ms=5_000, audit_ms=self.audit_ms, **beginning)
         self.watched = {}
-        core.lives_in(self.machine_id)
+        core.set_pid_space(self.machine_id)
         return core
 
     def _opened(self) -> Storage:
@@ -278,12 +278,12 @@ class GroupProgram:
             case FormationStatus():
                 self._answer(core, source, message)
             case _:
-                core.peer_said(source, message)
+                core.on_peer_message(source, message)
         return True
 
     def _answer(self, core: Replica | Forming, source: int, status: FormationStatus) -> None:
         if isinstance(core, Forming):
-            core.peer_said(source, status)
+            core.on_peer_message(source, status)
             return
         assert self._formation is not None
         self._formation.step(source, status)
@@ -309,7 +309,7 @@ class GroupProgram:
     def _hear(self, core: Replica, message: ToReplica) -> None:
         """The next words on a client's connection."""
         said: Any = codec.decode(message.body)
-        core.client_said(message.connection, said, message.body)
+        core.on_client_message(message.connection, said, message.body)
 
     def _greet(self, core: Replica, connection: int, known: _Connection) -> None:
         """What a Welcome says, as far as it is used here."""

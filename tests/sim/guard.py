@@ -115,7 +115,7 @@ class Guard:
 
         program.kernel.at(int(delay_s * 1e6 / program.host.rate), program.host.do, act)
 
-    def stranger_came(self) -> None:
+    def on_connection_accepted(self) -> None:
         """Strangers are given as long as they like: who is cut off here is gone anyway."""
 
     def open(self, connection: int, binding: Any, say: Callable[[bytes], None]) -> None:
@@ -152,12 +152,12 @@ class Guard:
         core = self._core
         return Welcome("simulated", self._program.replica, core.leader_address, core.servers)
 
-    def client_may(self, connection: int, rights: Rights) -> None:
-        self._core.client_may(connection, rights)
+    def set_client_rights(self, connection: int, rights: Rights) -> None:
+        self._core.set_client_rights(connection, rights)
 
-    def client_said(self, connection: int, message: Any, body: bytes) -> None:
+    def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
         self._program.rightful.serves(self._program.replica, connection)
-        self._core.client_said(connection, message, body)
+        self._core.on_client_message(connection, message, body)
 
     def client_gone(self, connection: int) -> None:
         self._core.client_gone(connection)
@@ -165,7 +165,7 @@ class Guard:
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         raise AssertionError("no guest asks what operators ask")
 
-    def replica_came(self, connection: Any) -> None:
+    def on_replica_connected(self, connection: Any) -> None:
         raise AssertionError("a guest was let in as a replica")
 
 

@@ -140,7 +140,7 @@ class GuestLink(SimulatedLink):
             self._send(Proof(message.proofs[0]))  # type: ignore[misc]
             self._connector.satisfied = True
         else:
-            Link._shake_hands(self, message)  # type: ignore[arg-type]
+            Link._handshake(self, message)  # type: ignore[arg-type]
 
 
 class GuestLine(Line):

@@ -314,11 +314,11 @@ class MovingProgram(WatchedProgram):
             if self._formation is not None:
                 self._answer(core, replica, message)  # type: ignore[arg-type]
         elif isinstance(core, Replica) and type(message) is not Knock:
-            core.peer_said(replica, message)
+            core.on_peer_message(replica, message)
 
     def _answer(self, core: Any, source: int, status: FormationStatus) -> None:
         if isinstance(core, Forming):
-            core.peer_said(source, status)
+            core.on_peer_message(source, status)
             return
         assert self._formation is not None
         self._formation.step(source, status)

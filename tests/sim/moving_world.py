@@ -77,7 +77,7 @@ class MovingWorld(World):
         host.start()
         return host
 
-    def begin_anew(self, host: Host, luck: random.Random, replaces: str = "") -> bool:
+    def move_to_new_group(self, host: Host, luck: random.Random, replaces: str = "") -> bool:
         """A machine whose data is gone is started on an empty disk. False: somebody has done that already."""
         program = self.programs[host.number]
         if not program.spoilt:

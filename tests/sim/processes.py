@@ -95,7 +95,7 @@ class _Client(Client):
             self._process.sleep(seconds, wake)
             wake.acquire(False)
 
-    def give_way(self) -> None:
+    def yield_to_threads(self) -> None:
         self._process.sleep(GIVE_WAY_S)
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
@@ -154,7 +154,7 @@ class Process(SimulatedClient):
         if seconds >= 0:
             self._kernel.at(int(seconds * 1e6 / self._rate) + 1, self._go_on_with, strand, strand.turn)
         strand.awaits = wake
-        strand.give_way()
+        strand.yield_to_threads()
 
     def thread(self) -> Strand:
         """The calling one.

@@ -55,7 +55,7 @@ class Strand:
         if self._failure is not None:
             raise self._failure
 
-    def give_way(self) -> None:
+    def yield_to_threads(self) -> None:
         """For the thread itself: the kernel goes on until it says `go_on` again.
 
         Raises:

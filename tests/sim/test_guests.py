@@ -35,7 +35,7 @@ class Door:
         self.heard: list[Any] = []
         host: Any = SimpleNamespace(
             now_s=lambda: 0.0,
-            stranger_came=lambda: None,
+            on_connection_accepted=lambda: None,
             welcome=lambda: Welcome("c", 1, "", ()),
             client_gone=lambda _: None,
         )

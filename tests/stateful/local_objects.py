@@ -88,7 +88,7 @@ class BatonWaiter(local_conditions.Waiter):
     @property
     def comes_back(self) -> bool:
         """Whether it waits for the lock."""
-        return self.notified is not None and not self.is_back
+        return self.notified is not None and not self.has_reacquired
 
     def sleep(self) -> None:
         """Others have their turn, however little time there is."""

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.private_files import give, make_folders
+from dthreading.wire.private_files import chown_to_folder_owner, make_folders
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 
@@ -131,7 +131,7 @@ def test_a_file_of_root_s_that_somebody_has_linked_there_is_not_given_away(home:
     precious.touch()
     (home / "lock").hardlink_to(precious)
     with (home / "lock").open("w") as file:
-        give(file.fileno(), home)
+        chown_to_folder_owner(file.fileno(), home)
     assert precious.stat().st_uid == 0
 
 

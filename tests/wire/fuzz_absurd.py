@@ -212,7 +212,7 @@ class _Absurd(_Crowd):
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
             if len(body) <= limits.COMMAND_BYTES_MAX and not flaw_of_address(heard):
-                self.group.replicas[home].client_said(connection, heard, body)
+                self.group.replicas[home].on_client_message(connection, heard, body)
         except (ProtocolError, TypeError):  # the daemon says ProtocolError for a question with too many arguments
             pass
         self.group.settle()

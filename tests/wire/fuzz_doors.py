@@ -86,25 +86,25 @@ class _House:
     def now_s(self) -> float:
         return self.clock_s
 
-    def stranger_came(self) -> None:
+    def on_connection_accepted(self) -> None:
         pass
 
     def welcome(self) -> wire.Welcome:
         return wire.Welcome("test", 1, "r1", ("r1",))
 
-    def client_said(self, connection: int, message: Any, body: bytes) -> None:
-        self.replica.client_said(connection, message, body)
+    def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
+        self.replica.on_client_message(connection, message, body)
 
     def client_gone(self, connection: int) -> None:
         self.replica.client_gone(connection)
 
     def asked(self, connection: int, query: wire.Query, body: bytes) -> None:
         try:
-            self.client_said(connection, query, body)
+            self.on_client_message(connection, query, body)
         except TypeError:
             raise ProtocolError("arguments that it does not take") from None
 
-    def replica_came(self, connection: Any) -> None:
+    def on_replica_connected(self, connection: Any) -> None:
         def introduced(body: bytes) -> None:
             introductions.decode(body)
             connection.on_frame = lambda body: peers.decode(body) and None
@@ -206,7 +206,7 @@ async def _story(luck: random.Random) -> int:
             frames += guest.frames
             guest.leave()
             guests.remove(guest)
-        assert len(house.clients._strangers) <= CONNECTIONS_MAX
+        assert len(house.clients._unauthenticated) <= CONNECTIONS_MAX
     honest.say(codec.encode(wire.Keepalive(opened.session, 1)))
     heard = await honest.hear()
     house.group.pass_ms(100)
@@ -216,7 +216,7 @@ async def _story(luck: random.Random) -> int:
     for guest in (*guests, honest):
         guest.leave()
     assert not house.clients._all
-    assert not house.clients._strangers
+    assert not house.clients._unauthenticated
     assert len(house.clients) == 0
     assert house.replica.clients.connections == ()
     return frames + sum(guest.frames for guest in guests)

@@ -106,7 +106,7 @@ class _Crowd:
             if type(heard) not in FROM_CLIENT:
                 raise ProtocolError("not from a client")
             codec.check_ints_of_caller(body, heard)
-            replica.client_said(connection, heard, body)  # type: ignore[arg-type]
+            replica.on_client_message(connection, heard, body)  # type: ignore[arg-type]
         except ProtocolError:
             self.gone(connection)
         if luck.random() < 0.5:
@@ -223,7 +223,7 @@ def operators(luck: random.Random) -> int:
             body = codec.encode(query)
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
-            group.replicas[home].client_said(100 + number, heard, body)
+            group.replicas[home].on_client_message(100 + number, heard, body)
         except (ProtocolError, TypeError):  # the daemon says ProtocolError for a question with too many arguments
             group.replicas[home].client_gone(100 + number)
         else:
@@ -267,7 +267,7 @@ def replicas(luck: random.Random) -> int:
         if isinstance(heard, FormationStatus):
             continue  # the shell's Formation hears those: see `formation`
         try:
-            group.replicas[target].peer_said(source, heard)
+            group.replicas[target].on_peer_message(source, heard)
             group.settle()
             if luck.random() < 0.3:
                 group.pass_ms(luck.choice((20, 200, 1500)))

@@ -155,7 +155,7 @@ def test_what_the_connector_says_in_parting_is_what_the_log_gets() -> None:
         other = acceptor()
         challenge_of(other, connector())
         with pytest.raises(ProtocolError, match=said):
-            other.step(connector().parting(error))
+            other.step(connector().rejection(error))
 
 
 # --- version 0.1.0 --------------------------------------------------------------------------------------------------

@@ -124,7 +124,7 @@ def test_a_session_is_nobody_else_s_even_in_one_breath_with_a_guess() -> None:
     group.attach(leader, 7, session)
     thief = group.replicas[leader]
     for message in (wire.Resume(session, b"a guess"), wire.Close(session)):
-        thief.client_said(8, message, codec.encode(message))
+        thief.on_client_message(8, message, codec.encode(message))
     group.settle()
     assert 8 in group.hung_up
     assert all(session in replica.machine.sessions for replica in group.replicas.values())

@@ -120,14 +120,14 @@ def test_a_thief_of_sessions_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None
     """Where a connection is believed before its Resume was judged, the honest client is not served for long."""
     from replicas.replica.core import Replica
 
-    genuine = Replica.client_said
+    genuine = Replica.on_client_message
 
     def believing(self: Any, connection: int, message: Any, body: bytes) -> None:
         if isinstance(message, codec.messages.Resume):
             self.clients.link(connection).session = message.session
         genuine(self, connection, message, body)
 
-    monkeypatch.setattr(Replica, "client_said", believing)
+    monkeypatch.setattr(Replica, "on_client_message", believing)
     assert isinstance(found("clients"), AssertionError)
 
 

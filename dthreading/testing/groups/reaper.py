@@ -53,7 +53,7 @@ class Reaper:
         """Starts a process in that group, which Ctrl-C at the terminal does not reach. Options are as for `Popen`."""
         return subprocess.Popen(command, process_group=self.group, **options)
 
-    def start_apart(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+    def start_in_own_group(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Starts a process in a group of its own, which can be signalled. Call `forget` once it has exited."""
         process = subprocess.Popen(command, process_group=0, **options)
         self._register(process.pid)

@@ -232,12 +232,12 @@ class _Search:
             if done >> moment.index & 1:
                 is_forgotten = moment.index + 1 == len(self.moments) or self.moments[moment.index + 1].call is not call
             else:
-                is_forgotten = self._is_enabled(moment, passed, done) and self._can_go_on(moment, state)
+                is_forgotten = self._is_enabled(moment, passed, done) and self._has_step(moment, state)
             if is_forgotten:
                 forgotten[call.number] = call
         return tuple(forgotten.values())
 
-    def _can_go_on(self, moment: Moment, state: State) -> bool:
+    def _has_step(self, moment: Moment, state: State) -> bool:
         return any(True for _ in self.model.steps(state, moment.call, moment.part))
 
 

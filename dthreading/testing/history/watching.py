@@ -176,7 +176,7 @@ class Watched:
         lock = getattr(self.watched, "_lock", self.watched)
         if not hasattr(lock, "_proxy_holds"):
             return None
-        lock._proxy_holds.count_anew()  # noqa: SLF001 - as `fence` does, so that each hold has its own
+        lock._proxy_holds.reset_use_count()  # noqa: SLF001 - as `fence` does, so that each hold has its own
         hold: Hold | None = lock._proxy_holds.of(runtime.thread_token())  # noqa: SLF001 - `fence` may be another's
         return hold
 

@@ -39,7 +39,7 @@ class Hosting:
         """Takes the effects of an entry that was applied."""
         self._executor.applied(effects)
 
-    def go_on(self) -> None:
+    def run_until_idle(self) -> None:
         """Runs hosts and applies their proposals until nothing is left to do."""
         self._executor.now_ms = int(self._clock() * 1000)
         self._executor.tick()
@@ -47,7 +47,7 @@ class Hosting:
             if self._proposed:
                 self._apply(self._proposed.popleft())
             else:
-                self._executor.host_said(busy[0], self._hosts[busy[0]].take())
+                self._executor.on_host_message(busy[0], self._hosts[busy[0]].take())
 
     def _send_to_host(self, number: int, message: tuple[Any, ...] | None) -> None:
         if message is None:

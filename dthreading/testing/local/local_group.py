@@ -137,9 +137,9 @@ class LocalGroup:
             if work is None:
                 return
             command, kind, applied = work
-            self._hosting.go_on()
+            self._hosting.run_until_idle()
             self._apply(command, kind)
-            self._hosting.go_on()
+            self._hosting.run_until_idle()
             if applied is not None:
                 applied()
 

@@ -193,7 +193,7 @@ class Network:
 
     def set_links(self, sources: list[str], targets: list[str], **changes: Any) -> None:
         """Changes the link from each of `sources` to each of `targets`. The keywords are fields of `switch.Link`."""
-        self.tell(do="ways", sources=sources, targets=targets, **changes)
+        self.tell(do="change_links", sources=sources, targets=targets, **changes)
 
     def tell(self, **order: Any) -> dict[str, Any]:
         """Sends a command to the switch, and returns its answer."""

@@ -236,7 +236,7 @@ class Program:
 
     def _start(self) -> None:
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        process = self._scene.keeper.start_apart(self._argv, **pipes, **self._options)
+        process = self._scene.keeper.start_in_own_group(self._argv, **pipes, **self._options)
         with self._changed:
             self._process = process
             self.pids.append(process.pid)

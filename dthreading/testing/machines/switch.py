@@ -107,7 +107,7 @@ class Switch:
         self._owners = {address: owner for address, owner in self._owners.items() if owner != name}
         self._assign(name, addresses)
 
-    def ways(self, sources: list[str], targets: list[str], **changes: Any) -> None:
+    def change_links(self, sources: list[str], targets: list[str], **changes: Any) -> None:
         """Changes the link from each of `sources` to each of `targets`. Fields that are not given stay as they are."""
         for source in sources:
             for target in targets:

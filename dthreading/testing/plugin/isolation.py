@@ -103,7 +103,7 @@ class Isolation:
         self._excepthook: Any = None
         self._patch()
 
-    def belong_to(self, environment: dict[str, str]) -> None:
+    def set_group_variables(self, environment: dict[str, str]) -> None:
         """Sets the variables that locate the group. The programs that tests start inherit them."""
         self._environment = environment
         self.keep_settings()
@@ -118,7 +118,7 @@ class Isolation:
         self._excepthook, threading.excepthook = threading.excepthook, self._thread_failed  # pytest has set its own
         self.keep_settings()
         if self._lines:
-            self.excuse()
+            self.ignore_present_leftovers()
         return self._imports.can_repeat and not self._reported
 
     def enter(self, namespace: str) -> None:
@@ -143,7 +143,7 @@ class Isolation:
             self._imports.repeat()
             self._importing = importing
             if self._lines:
-                self.excuse()
+                self.ignore_present_leftovers()
         self.calls = 0
 
     def settle(self, proxy: Proxy, namespace: str) -> None:
@@ -222,7 +222,7 @@ class Isolation:
             self._end_session()  # the only way to end a wait or return an item
             Event(name="the next test").is_set()  # a namespace without a session would be reset
 
-    def excuse(self) -> None:
+    def ignore_present_leftovers(self) -> None:
         """Accepts all present holds and waits, so that they are not reported as leftovers."""
         self._reported.update(self._find_leftovers())
 

@@ -21,7 +21,7 @@ from dthreading.testing import NotHere
 from dthreading.testing.groups import Group, until
 from dthreading.testing.groups.replicas import Replica
 from dthreading.testing.plugin.parties import Parties
-from dthreading.testing.relay import carry
+from dthreading.testing.relay import copy_both_ways
 
 __all__ = ["GroupServer", "RemoteGroup", "RemoteReplica"]
 
@@ -87,7 +87,7 @@ class GroupServer:
             elif method == "pass":
                 with socket.create_connection(("127.0.0.1", self.passage)) as upstream:
                     answer(None)
-                    carry(handler.connection, upstream)
+                    copy_both_ways(handler.connection, upstream)
             elif method in {"kill", "stop"}:
                 answer(self._kill_or_stop(method, arguments, worker))
             else:

@@ -74,7 +74,7 @@ class Tests:
         self._has_control = self._needs_restore = self._failed = False
         self._logged: dict[str, int] = {}
         self._machines: Machines | None = None
-        isolation.belong_to(given["environment"])
+        isolation.set_group_variables(given["environment"])
         isolation.enter(self._namespace("imports"))
 
     # --- namespaces
@@ -132,7 +132,7 @@ class Tests:
                 yield
             finally:
                 if item.get_closest_marker("leaves_locks"):
-                    self._isolation.excuse()
+                    self._isolation.ignore_present_leftovers()
                 else:
                     left = self._isolation.leftovers()
             if left:
@@ -173,7 +173,7 @@ class Tests:
         if has_group or isolation.calls > calls:
             self._wide_users.add(fixturedef)
             cleanup.callback(self._wide_users.discard, fixturedef)
-            isolation.excuse()
+            isolation.ignore_present_leftovers()
         elif not self._wide_users:
             isolation.enter(present)
         return value

@@ -18,7 +18,7 @@ from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, Modul
 from typing import Any, Final
 from uuid import UUID
 
-__all__ = ["ATOMS", "begun", "filled", "is_immutable", "needs_taking_apart", "state_of", "taken_apart"]
+__all__ = ["ATOMS", "begun", "decompose", "filled", "is_immutable", "needs_decomposing", "state_of"]
 
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _IMMUTABLE: Final = ATOMS | {date, datetime, time, timedelta, timezone, Decimal, Fraction, UUID, range, ModuleType}
@@ -70,7 +70,7 @@ def is_immutable(value: Any) -> bool:
     )
 
 
-def needs_taking_apart(kind: type, own: Container[int]) -> bool:
+def needs_decomposing(kind: type, own: Container[int]) -> bool:
     """Whether `pickle` would call methods of a class that defines no pickling hooks. `own`: the ids of
     users' classes.
     """
@@ -85,7 +85,7 @@ def _base(kind: type) -> Any:
     return next(one for one in kind.__mro__ if one in _BASES)
 
 
-def taken_apart(value: Any) -> tuple[tuple[Any, ...], Any]:
+def decompose(value: Any) -> tuple[tuple[Any, ...], Any]:
     """The arguments for `begun`, and the state for `filled`, or None if `begun` restores everything.
 
     Attributes that the hash may use go to `begun`, since a set in a cycle hashes the instance before it is complete.

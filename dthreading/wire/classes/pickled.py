@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dthreading.wire.classes.instance_parts import begun, filled, needs_taking_apart, taken_apart
+from dthreading.wire.classes.instance_parts import begun, decompose, filled, needs_decomposing
 from dthreading.wire.raised import reduced
 
 __all__ = ["PROTOCOL", "Pickler", "known", "loads"]
@@ -74,8 +74,8 @@ class Pickler(pickle.Pickler):
         """Reduces what may be an instance of a user's class."""
         kind = type(value)
         if kind not in self.kinds:
-            self.kinds[kind] = needs_taking_apart(kind, self.names)
-        return (begun, *taken_apart(value), None, None, filled) if self.kinds[kind] else NotImplemented
+            self.kinds[kind] = needs_decomposing(kind, self.names)
+        return (begun, *decompose(value), None, None, filled) if self.kinds[kind] else NotImplemented
 
 
 class Unpickler(pickle.Unpickler):

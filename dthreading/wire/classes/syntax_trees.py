@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 
-__all__ = ["DEPTH_MAX", "Refusal", "inner_codes", "plain", "tree", "unlined"]
+__all__ = ["DEPTH_MAX", "Refusal", "inner_codes", "plain", "tree", "without_line_numbers"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -135,13 +135,13 @@ def plain(node: Any, depth: int = DEPTH_MAX) -> Any:
     return (name, line, *[plain(getattr(node, field), depth - 1) for field, _ in FIELDS[name]])
 
 
-def unlined(value: Any) -> Any:
+def without_line_numbers(value: Any) -> Any:
     """The result of `plain` without line numbers, so that equal code compares equal."""
     if type(value) is not tuple:
         return value
     if len(value) >= 2 and type(value[0]) is str and type(value[1]) is int and value[0] in FIELDS:
-        return (value[0], *map(unlined, value[2:]))
-    return tuple(map(unlined, value))
+        return (value[0], *map(without_line_numbers, value[2:]))
+    return tuple(map(without_line_numbers, value))
 
 
 def tree(value: Any) -> Any:

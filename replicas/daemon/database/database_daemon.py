@@ -12,7 +12,7 @@ from replicas.daemon.database import saved_states
 from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.log_output import log
 from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
@@ -57,7 +57,9 @@ class DatabaseDaemon(Daemon):
             chain=snapshot.chain,
             configuration=snapshot.configuration,
             promised=snapshot.promised,
-            leap=lambda settings: saved_states.leap(settings, self.core.machine.fence if self.core else 0),
+            raise_fence_floor=lambda settings: saved_states.raise_fence_floor(
+                settings, self.core.machine.fence if self.core else 0
+            ),
             timing=options.timing,
             luck=self.luck,
             now_ms=now_ms(),
@@ -120,9 +122,9 @@ class DatabaseDaemon(Daemon):
                 f" dthreading_log WHERE last > {consensus.chosen}; UPDATE dthreading_group SET system = 'restored',"
                 " leader = 0`"
             )
-            self._give_up(CannotGoOn(ExitCode.REFUSED, sentence))
+            self._give_up(FatalError(ExitCode.REFUSED, sentence))
         elif consensus.verdict:
-            self._give_up(CannotGoOn(ExitCode.FAILED, f"{consensus.verdict}: start this replica again"))
+            self._give_up(FatalError(ExitCode.FAILED, f"{consensus.verdict}: start this replica again"))
         self._ask()
         if consensus.wants_snapshot:
             consensus.wants_snapshot = False
@@ -174,7 +176,7 @@ class DatabaseDaemon(Daemon):
         def note() -> bool:
             try:
                 self._tables.note_secret(*noted)
-            except (psycopg.Error, CannotGoOn) as error:
+            except (psycopg.Error, FatalError) as error:
                 log.info("the database was not told which secret the group has: %s", reason(error))
                 return False
             return True
@@ -186,7 +188,7 @@ class DatabaseDaemon(Daemon):
         self._noted = noted
         self.snapshots.run_then(note, done)
 
-    def _give_up(self, error: CannotGoOn) -> None:
+    def _give_up(self, error: FatalError) -> None:
         self.clients.move_on("this replica is stopping")
         self.halt()
         self.fail(error.code, str(error))
@@ -199,14 +201,14 @@ class DatabaseDaemon(Daemon):
             if isinstance(task, Save):
                 return saved_states.save(self._tables, self.storage, self.replica, task), None
             return saved_states.load(self._tables, self.storage), restored(self.storage)
-        except (psycopg.Error, CannotGoOn) as error:
+        except (psycopg.Error, FatalError) as error:
             return error
 
     def _task_done(
         self, task: SnapshotTask, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
     ) -> None:
         match done:
-            case CannotGoOn():
+            case FatalError():
                 self._give_up(done)
             case Exception():
                 log.warning("a snapshot was not %s: %s", "saved" if type(task) is Save else "loaded", reason(done))

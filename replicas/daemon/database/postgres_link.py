@@ -16,7 +16,7 @@ import psycopg
 from psycopg import pq
 
 from replicas.daemon.database.tables import Connection, reason
-from replicas.daemon.exits import CannotGoOn
+from replicas.daemon.exits import FatalError
 from replicas.database.requests import (
     Answer,
     Append,
@@ -63,7 +63,7 @@ class PostgresLink:
         replica: int,
         connect: Callable[[], tuple[Connection, Location]],
         answered: Callable[[Answer], None],
-        refused: Callable[[CannotGoOn], None],
+        refused: Callable[[FatalError], None],
     ) -> None:
         self._loop, self._replica, self._connect, self._answered, self._refused = (
             loop,
@@ -126,7 +126,7 @@ class PostgresLink:
                 self._loop.call_soon_threadsafe(self._connected, *self._connect())
             except psycopg.Error as error:
                 self._loop.call_soon_threadsafe(self._break, reason(error))
-            except CannotGoOn as error:
+            except FatalError as error:
                 self._loop.call_soon_threadsafe(self._refused, error)
 
     def _connected(self, connection: Connection, location: Location) -> None:

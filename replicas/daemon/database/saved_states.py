@@ -15,9 +15,9 @@ import psycopg
 
 from dthreading.wire.group_ids import descendant
 from replicas.daemon.database.tables import Tables, reason
-from replicas.daemon.disk.new_group import begin_anew, end_sessions, fence_floor
+from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_new_group
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.log_output import log
 from replicas.database.requests import Doubt, Save
 from replicas.machine.core import Machine
@@ -25,7 +25,7 @@ from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
 
-__all__ = ["enter", "leap", "load", "restore", "save"]
+__all__ = ["enter", "load", "raise_fence_floor", "restore", "save"]
 
 AGAIN_S: Final = 0.5
 """Between two tries of a server that starts while the database is away."""
@@ -40,7 +40,7 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
     """Loads the group's snapshot into `storage`, after making a group if there is none. Returns this replica's id.
 
     Raises:
-        CannotGoOn: the database is unusable. One that is only unreachable is waited for.
+        FatalError: the database is unusable. One that is only unreachable is waited for.
 
     """
     if not _retrying(tables.make):
@@ -56,7 +56,7 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
         )
     _retrying(lambda: load(tables, storage))
     if secret_names and _retrying(lambda: tables.claim_secret(secret_names[0])) not in secret_names:
-        raise CannotGoOn(
+        raise FatalError(
             ExitCode.REFUSED,
             f"this server lacks the secret of the group in {tables.name}, and would turn its programs away: give it"  # noqa: S608 - a sentence
             " the secret file of the others (--secret-file). If the group is to have a new secret, stop its servers"
@@ -69,10 +69,10 @@ def restore(url: str, machine: Machine, former: str, fence: int) -> str:
     """Makes a group of this state, as `make_group` does. Returns the name of the database."""
     tables = Tables(url)
     with _exit_on_database_error():
-        header = begin_anew(machine, descendant(former, secrets.token_hex(8)), (), fence)
+        header = move_to_new_group(machine, descendant(former, secrets.token_hex(8)), (), fence)
         if tables.make() or not tables.found(*_sealed(header, machine)):
             sentence = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
-            raise CannotGoOn(ExitCode.REFUSED, sentence)
+            raise FatalError(ExitCode.REFUSED, sentence)
     return tables.name
 
 
@@ -85,7 +85,7 @@ def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
         return writer.finish()
     except SnapshotDamaged as error:
         way_out = "Restore a backup of the database, or one of the group into an empty schema (--restore)."
-        raise CannotGoOn(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error} {way_out}") from None
+        raise FatalError(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error} {way_out}") from None
 
 
 def save(tables: Tables, storage: MemoryStorage, replica: int, task: Save) -> SnapshotHeader | None:
@@ -97,11 +97,11 @@ def save(tables: Tables, storage: MemoryStorage, replica: int, task: Save) -> Sn
         group = descendant(group, secrets.token_hex(8)) if task.doubt is Doubt.COPIED else group
         end_sessions(machine)
         fence = fence_floor(machine.fence, int(time.time()))
-        header, contents = _sealed(begin_anew(machine, group, header.configuration.members, fence), machine)
+        header, contents = _sealed(move_to_new_group(machine, group, header.configuration.members, fence), machine)
     return header if tables.save(task.term, replica, header, contents, renews=renews) else None
 
 
-def leap(settings: bytes, last: int) -> bytes:
+def raise_fence_floor(settings: bytes, last: int) -> bytes:
     """These settings with a fence floor far above `last`."""
     return replace(Limits.from_settings(settings), fence_floor=fence_floor(last, int(time.time()))).to_settings()
 
@@ -135,4 +135,4 @@ def _exit_on_database_error() -> Iterator[None]:
         why = reason(error)
         if isinstance(error, psycopg.errors.InsufficientPrivilege | psycopg.errors.InvalidSchemaName):
             why = f"{error.diag.message_primary}. `dthreading-server --print-schema` is for its administrator"
-        raise CannotGoOn(ExitCode.REFUSED, f"the database cannot be used: {why}") from None
+        raise FatalError(ExitCode.REFUSED, f"the database cannot be used: {why}") from None

@@ -15,7 +15,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.settings.address import Address
 from replicas.database.requests import Doubt, Location
 from replicas.objects.machine_limits import MACHINE_VERSION
@@ -207,7 +207,7 @@ class Tables:
         url: a libpq connection string.
 
     Raises:
-        CannotGoOn: it is not a valid one.
+        FatalError: it is not a valid one.
 
     """
 
@@ -215,12 +215,12 @@ class Tables:
         self._process = f"dthreading-server {secrets.token_hex(8)}"
         if _UNESCAPED_PASSWORD.match(url):
             sentence = "--database has an @ behind its host: in names and passwords write / as %2F and @ as %40"
-            raise CannotGoOn(ExitCode.REFUSED, sentence)
+            raise FatalError(ExitCode.REFUSED, sentence)
         try:
             given = conninfo_to_dict(url)
         except (psycopg.Error, UnicodeError):  # whose text may have the password
             sentence = "--database is no connection string of PostgreSQL's: write postgresql://USER@HOST/DATABASE"
-            raise CannotGoOn(ExitCode.REFUSED, sentence) from None
+            raise FatalError(ExitCode.REFUSED, sentence) from None
         fixed = {"target_session_attrs": "read-write", "application_name": self._process, "client_encoding": "utf8"}
         self._parameters: dict[str, Any] = {**DEFAULTS, **given, **fixed}
         self.name = ""
@@ -241,7 +241,7 @@ class Tables:
         try:
             connection = Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
         except UnicodeError as error:
-            raise CannotGoOn(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
+            raise FatalError(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
         connection.fell_silent = self._rotate_hosts
         with _closing_on_error(connection):
             info = connection.info
@@ -249,10 +249,10 @@ class Tables:
             is_local = info.host.startswith(("/", "@")) or Address(info.hostaddr or info.host, 0).is_local
             self.is_exposed = not is_local and info.get_parameters().get("sslmode") != "verify-full"
             if info.server_version < OLDEST_POSTGRESQL * 10_000:
-                raise CannotGoOn(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
+                raise FatalError(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
             if _row(connection, "SELECT pg_backend_pid()") != (info.backend_pid,):
                 sentence = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
-                raise CannotGoOn(ExitCode.REFUSED, sentence)
+                raise FatalError(ExitCode.REFUSED, sentence)
             connection.execute("".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items()))
         return connection
 
@@ -269,7 +269,7 @@ class Tables:
                     connection.execute(SCHEMA)
             found = _row(connection, "SELECT format FROM dthreading_group")
             if found not in {(), (FORMAT,)}:
-                raise CannotGoOn(ExitCode.REFUSED, f"a newer version has made the tables in {self.name}: upgrade")
+                raise FatalError(ExitCode.REFUSED, f"a newer version has made the tables in {self.name}: upgrade")
             return bool(found)
 
     def found(self, header: SnapshotHeader, contents: bytes) -> bool:
@@ -323,7 +323,7 @@ class Tables:
         with _closing_on_error(connection):
             if not connection.execute(statement, (replica, self._process, address, MACHINE_VERSION)).rowcount:
                 sentence = f"the database has forgotten replica {replica}, and has given its id to another one"
-                raise CannotGoOn(ExitCode.FAILED, f"{sentence}: start this one again")
+                raise FatalError(ExitCode.FAILED, f"{sentence}: start this one again")
             connection.execute(
                 "SET synchronous_commit = on; SET lock_timeout = 0; SET plan_cache_mode = force_generic_plan"
             )

@@ -8,7 +8,7 @@ import os
 import shutil
 from typing import TYPE_CHECKING
 
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import MemoryStorage, Storage, StorageFailed, StorageLocked, StorageRefused
 from replicas.storage.disk import LOCK_NAME, Directory
@@ -27,11 +27,11 @@ def exit_on_storage_error() -> Iterator[None]:
     try:
         yield
     except StorageLocked as error:
-        raise CannotGoOn(ExitCode.TAKEN, str(error)) from None
+        raise FatalError(ExitCode.TAKEN, str(error)) from None
     except StorageRefused as error:
-        raise CannotGoOn(ExitCode.REFUSED, str(error)) from None
+        raise FatalError(ExitCode.REFUSED, str(error)) from None
     except StorageFailed as error:
-        raise CannotGoOn(ExitCode.DISK_FAILED, str(error)) from None
+        raise FatalError(ExitCode.DISK_FAILED, str(error)) from None
 
 
 @contextlib.contextmanager
@@ -40,12 +40,12 @@ def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
     storage = MemoryStorage() if options.memory else Storage.open(Directory(options.data_dir))
     with contextlib.closing(storage):
         if storage.recovered.rot is not None:
-            raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
+            raise FatalError(ExitCode.DATA_GONE, storage.recovered.rot)
         if storage.identity is None:
             storage.format(os.urandom(16))
         mark = CorruptionMark.decode(storage.identity.formation) if storage.identity is not None else None
         if mark is not None:
-            raise CannotGoOn(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.sentence}")
+            raise FatalError(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.sentence}")
         yield storage
 
 

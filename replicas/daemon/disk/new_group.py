@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from dthreading.wire.group_ids import descendant
 from dthreading.wire.messages import Close
 from replicas.daemon.disk.data_directory import exit_on_storage_error
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.machine import log_commands
 from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, encode_configuration
 from replicas.replica.admission import Admission
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from replicas.machine.core import Machine
 
-__all__ = ["begin_anew", "check_new", "end_sessions", "fence_floor", "make_group"]
+__all__ = ["check_new", "end_sessions", "fence_floor", "make_group", "move_to_new_group"]
 
 FENCES_PER_S: Final = 100_000
 """More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
@@ -56,7 +56,7 @@ def check_new(new: Path) -> None:
     except (FileNotFoundError, NotADirectoryError) as error:
         full = isinstance(error, NotADirectoryError)
     if full:
-        raise CannotGoOn(ExitCode.REFUSED, f"{new} is not empty: name a directory that is, for the new group")
+        raise FatalError(ExitCode.REFUSED, f"{new} is not empty: name a directory that is, for the new group")
 
 
 def end_sessions(machine: Machine) -> None:
@@ -66,7 +66,7 @@ def end_sessions(machine: Machine) -> None:
         machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), value))
 
 
-def begin_anew(
+def move_to_new_group(
     machine: Machine, group: str, members: tuple[Member, ...], fence: int, promised: Ballot = NO_BALLOT
 ) -> SnapshotHeader:
     """Moves the state into the new group, with a jump in slots and fences. Returns the header for its snapshot."""
@@ -98,7 +98,7 @@ def make_group(
     incarnation = os.urandom(16)
     replica = machine.roster.top + 1
     group = descendant(former, secrets.token_hex(8))
-    header = begin_anew(machine, group, (Member(replica, address, incarnation),), fence, promised)
+    header = move_to_new_group(machine, group, (Member(replica, address, incarnation),), fence, promised)
     with exit_on_storage_error(), contextlib.closing(Storage.open(Directory(new))) as storage:
         storage.format(incarnation)
         writer = storage.begin_snapshot(header)

@@ -22,7 +22,7 @@ from dthreading.wire.backup_format import Backup
 from replicas.daemon.disk.data_directory import exit_on_storage_error
 from replicas.daemon.disk.new_group import check_new, end_sessions, fence_floor, make_group
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.exits import CannotGoOn, ExitCode
+from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.options import Options
 from replicas.machine.core import Machine
@@ -56,7 +56,7 @@ def run(options: Options) -> None:
     """Does what the options ask for, and prints the result.
 
     Raises:
-        CannotGoOn: a directory or backup is damaged, in use or not ours, or the operator did not confirm.
+        FatalError: a directory or backup is damaged, in use or not ours, or the operator did not confirm.
         OSError: it cannot be accessed.
 
     """
@@ -98,7 +98,7 @@ def _check(path: Path) -> None:
     if broken:
         _say(f"quarantined objects: {', '.join(broken)}")
     if found.mark is not None:
-        raise CannotGoOn(ExitCode.DIVERGED, f"{path} must not be used any more: {found.mark.sentence}")
+        raise FatalError(ExitCode.DIVERGED, f"{path} must not be used any more: {found.mark.sentence}")
     _say("no damage was found")
 
 
@@ -132,7 +132,7 @@ def _recover_unsafe(path: Path, new: Path, address: str, *, confirmed: bool) -> 
         quorum = len(found.configuration.members) // 2 + 1
         _say(f"If any {quorum} members can still be started, do that instead. To go on, type: lose")
         if sys.stdin is None or sys.stdin.readline().strip() != "lose":
-            raise CannotGoOn(ExitCode.REFUSED, "nothing was done")
+            raise FatalError(ExitCode.REFUSED, "nothing was done")
     make_group(machine, cluster, fence, new, address, durable.promised)
     _say(f"{new} holds a new group of one, and {path} is as it was. Start it:")
     _say_next_steps(new, address)
@@ -151,13 +151,13 @@ def _restore(path: Path, new: Path, address: str, database: str) -> None:
     try:
         backup = Backup.open(path)
     except OSError as error:
-        raise CannotGoOn(ExitCode.REFUSED, f"the backup {path} cannot be read: {error.strerror}") from None
+        raise FatalError(ExitCode.REFUSED, f"the backup {path} cannot be read: {error.strerror}") from None
     except ProtocolError as error:
-        raise CannotGoOn(ExitCode.REFUSED, str(error)) from None
+        raise FatalError(ExitCode.REFUSED, str(error)) from None
     try:
         machine = Machine.restore(backup.state())
     except (ProtocolError, RuntimeError) as error:  # RuntimeError: an unknown machine version
-        raise CannotGoOn(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
+        raise FatalError(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
     slot, holders = machine.applied, sum(bool(session.holdings) for session in machine.sessions.values())
     ended = len(machine.sessions)
     end_sessions(machine)
@@ -192,7 +192,7 @@ def _say(line: str) -> None:
         print(line, flush=True)  # noqa: T201 - the command's output
     except OSError as error:
         sys.stdout = None  # otherwise the interpreter flushes it again at exit, and complains
-        raise CannotGoOn(ExitCode.FAILED, f"what was found cannot be written: {error.strerror or error}") from None
+        raise FatalError(ExitCode.FAILED, f"what was found cannot be written: {error.strerror or error}") from None
 
 
 def _is_listening(address: str) -> bool:
@@ -219,7 +219,7 @@ def _check_lost(found: _Contents) -> None:
         start = (
             ", so start this one as before and nothing is lost" if own else ", so the group goes on without this one"
         )
-        raise CannotGoOn(
+        raise FatalError(
             ExitCode.REFUSED,
             f"nothing was done: {who} can be reached{' and with this one' if own else ''} they are a majority of the"
             f" {len(members)} members{start}; if it is something else that answers there, stop that first",
@@ -230,15 +230,15 @@ def _open(path: Path) -> Storage:
     try:
         names = os.listdir(path)  # noqa: PTH208 - names are wanted, not paths
     except (FileNotFoundError, NotADirectoryError):
-        raise CannotGoOn(ExitCode.REFUSED, f"{path} is not a directory") from None
+        raise FatalError(ExitCode.REFUSED, f"{path} is not a directory") from None
     if IDENTITY_NAME not in names and LOCK_NAME not in names:
         # Opening it would leave a lock file in a directory that is not ours.
-        raise CannotGoOn(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
+        raise FatalError(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
     with exit_on_storage_error():
         try:
             return Storage.open(Directory(path))
         except StorageLocked as error:
-            raise CannotGoOn(ExitCode.TAKEN, f"{error} Stop that replica first.") from None
+            raise FatalError(ExitCode.TAKEN, f"{error} Stop that replica first.") from None
 
 
 def _read(path: Path, *, unchosen: bool) -> _Contents:
@@ -250,18 +250,18 @@ def _read(path: Path, *, unchosen: bool) -> _Contents:
 def _replay(path: Path, storage: Storage, *, unchosen: bool) -> _Contents:
     identity, durable = storage.identity, storage.recovered.durable
     if storage.recovered.rot is not None:
-        raise CannotGoOn(ExitCode.DATA_GONE, storage.recovered.rot)
+        raise FatalError(ExitCode.DATA_GONE, storage.recovered.rot)
     if identity is None or identity.formation is None:
-        raise CannotGoOn(ExitCode.REFUSED, f"{path} is empty, or its replica was never in a group")
+        raise FatalError(ExitCode.REFUSED, f"{path} is empty, or its replica was never in a group")
     mark = CorruptionMark.decode(identity.formation)
     formation = identity.formation if mark is None else mark.formation
     admission = Admission.of(formation, identity.incarnation)
     try:
         machine = restored(storage) if storage.snapshot is not None else Machine(admission.genesis)
     except ProtocolError as error:
-        raise CannotGoOn(ExitCode.DATA_GONE, f"the snapshot in {path} cannot be loaded: {error}") from None
+        raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} cannot be loaded: {error}") from None
     if storage.snapshot is not None and machine.digest != storage.snapshot.digest:
-        raise CannotGoOn(ExitCode.DATA_GONE, f"the snapshot in {path} holds another state than its header says")
+        raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} holds another state than its header says")
     configuration = durable.configuration or admission.genesis
     doubtful = min(durable.doubtful, default=None)
     for entry in durable.entries:

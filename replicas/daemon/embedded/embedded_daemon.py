@@ -68,7 +68,7 @@ class EmbeddedDaemon(Daemon):
         machine = self.core.machine
         return not machine.sessions and not machine.registry.objects
 
-    def client_said(self, connection: int, message: ToReplica, body: bytes) -> None:
+    def on_client_message(self, connection: int, message: ToReplica, body: bytes) -> None:
         if self.core is not None:
             if self._sweep_at_s is None and not isinstance(message, Open | Resume | Query):
                 self._expire_ended()
@@ -81,7 +81,7 @@ class EmbeddedDaemon(Daemon):
                 case Resume(session=session) if session in self.core.machine.sessions:
                     for namespace in self.core.machine.sessions[session].namespaces:
                         self._used(connection, namespace)
-        super().client_said(connection, message, body)
+        super().on_client_message(connection, message, body)
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         if query.question == "ends":

@@ -59,12 +59,12 @@ class Stopwatch:
         self.body: bytes | None = None
         """The command that is timed now."""
 
-    def came(self, core: Replica, body: bytes) -> None:
+    def on_command(self, core: Replica, body: bytes) -> None:
         """Starts timing a command that has just come, unless it was refused or answered at once."""
         if body in core.clients.pending:
             self.wants, self.body, self._since_s = False, body, self._loop.time()
 
-    def look(self, core: Replica) -> None:
+    def on_applied(self, core: Replica) -> None:
         """Called after entries were applied; stops timing if the command was among them."""
         if self.body is not None and self.body not in core.clients.pending:
             self.took.add(self.lasts_s)

@@ -144,7 +144,7 @@ class PageService:
             self._recordings[connection] = Recording(namespace, name)
             core.after_entry = functools.partial(self._record_entry, core)
         recording = self._recordings[connection]
-        recording.look(core.machine, now_us)
+        recording.on_applied(core.machine, now_us)
         taken = recording.take()
         if is_first:  # add how long the present holders and waiters have been there
             aged = [dict(change) for change in taken["changes"]]
@@ -155,7 +155,7 @@ class PageService:
     def _record_entry(self, core: Replica) -> None:
         now_us = time.monotonic_ns() // 1000
         for recording in self._recordings.values():
-            recording.look(core.machine, now_us)
+            recording.on_applied(core.machine, now_us)
 
     def gone(self, connection: int) -> None:
         """That connection has ended, and with it its recording."""

@@ -7,7 +7,7 @@ import ipaddress
 import re
 from typing import Final, NamedTuple
 
-from dthreading.wire.text import path_meant
+from dthreading.wire.text import suggested_unix_address
 
 __all__ = ["ADDRESS_BYTES_MAX", "Address", "BadOptions"]
 
@@ -47,7 +47,7 @@ class Address(NamedTuple):
             if path.encode("utf-8", "ignore").decode() != path:
                 raise BadOptions(f"{text!a} is not an address: others are told of it, so the path must be UTF-8")
             return cls("", 0, path)
-        if meant := path_meant(text):
+        if meant := suggested_unix_address(text):
             raise BadOptions(f"{text!r} is a path: write {meant}")
         match = re.fullmatch(r"(?:\[([0-9A-Fa-f:.]+)\]|([^\[\]:]+)):([0-9]{1,5})", text)
         if match is None:

@@ -23,7 +23,7 @@ from dthreading.wire.identity import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
-from replicas.daemon.settings.placement import Place, explicit_place, joining_anew, locate
+from replicas.daemon.settings.placement import Place, explicit_place, for_rejoining, locate
 from replicas.paxos.consensus import Timing
 from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
@@ -151,7 +151,7 @@ def parse(argv: Sequence[str], environment: Mapping[str, str]) -> Options:
     file = given.pop("config", None)
     written = read_file(file) if file is not None else {}
     if "join" in given and "cluster" in written and "cluster" not in given:
-        written = joining_anew(written)
+        written = for_rejoining(written)
     return _checked({**written, **given}, environment)
 
 

@@ -21,8 +21,8 @@ __all__ = [
     "EMBEDDED_SOCKET",
     "Place",
     "explicit_place",
-    "is_everywhere",
-    "joining_anew",
+    "for_rejoining",
+    "is_wildcard",
     "listening_for",
     "locate",
 ]
@@ -66,7 +66,7 @@ def locate(values: dict[str, Any]) -> Place:
         raise BadOptions("--replace says whose place a newcomer takes, so it goes with --join")
     advertised = _advertised(values)
     listen = _listen(values) or _default_listen(members, servers)
-    address = advertised or (_own_address(members, servers, listen) if is_everywhere(listen) else listen)
+    address = advertised or (_own_address(members, servers, listen) if is_wildcard(listen) else listen)
     if members and address not in members:
         name = "--listen" if advertised is None else "--advertise"
         raise BadOptions(f"{name} {address} is not one of the members in --cluster {values['cluster']}")
@@ -98,7 +98,7 @@ def listening_for(address: Address, listen: Address | None) -> Address | None:
         return _bindable(address)
     if listen.port != address.port:
         return None
-    if is_everywhere(listen):
+    if is_wildcard(listen):
         return listen if _is_here(address) else None
     return listen if listen == address or set(_resolved(listen)) & set(_resolved(address)) else None
 
@@ -115,10 +115,10 @@ def _listen(values: dict[str, Any]) -> Address | None:
         return Address.parse(text, LONE_ADDRESS_BYTES_MAX if values.get("embedded") else ADDRESS_BYTES_MAX)
     if values.get("listen_fd") is not None:
         return _address_of(values["listen_fd"])
-    return None if advertised is None else _everywhere(advertised)
+    return None if advertised is None else _wildcard(advertised)
 
 
-def joining_anew(written: dict[str, Any]) -> dict[str, Any]:
+def for_rejoining(written: dict[str, Any]) -> dict[str, Any]:
     """A member's file as used with `--join` after a lost disk: without `cluster`, but with its own address from that
     list.
     """
@@ -144,7 +144,7 @@ def _members(values: dict[str, Any]) -> tuple[Address, ...]:
             f"--cluster names {near[0]}, which means another replica on each machine: write addresses that all of them"
             " can reach"
         )
-    if any(is_everywhere(member) for member in members):
+    if any(is_wildcard(member) for member in members):
         raise BadOptions(f"--cluster {text}: 0.0.0.0 is where a replica may listen, and no address to find it at")
     return members
 
@@ -182,7 +182,7 @@ def _own_address(members: tuple[Address, ...], servers: tuple[Address, ...], lis
             " --advertise which of them this replica is, or mend the list"
         )
     for server in servers:
-        host = _facing(server)
+        host = _source_address_for(server)
         if host:
             return Address(host, listen.port)
     raise BadOptions(
@@ -202,7 +202,7 @@ def _is_here(member: Address) -> bool:
     return False
 
 
-def _facing(server: Address) -> str:
+def _source_address_for(server: Address) -> str:
     """The source address for the route to `server`; "" if there is none. No packet is sent."""
     for family, host in _resolved(server):
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -232,15 +232,15 @@ def _bindable(listen: Address) -> Address:
         return listen
     found = _resolved(listen)
     far = [host for _, host in found if not Address(host, 0).is_local]
-    return _everywhere(listen) if found and not far else listen
+    return _wildcard(listen) if found and not far else listen
 
 
-def _everywhere(address: Address) -> Address:
+def _wildcard(address: Address) -> Address:
     """Every address of this machine, at that port."""
     return Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104 - encrypted, and asked for
 
 
-def is_everywhere(address: Address) -> bool:
+def is_wildcard(address: Address) -> bool:
     """Whether it is the wildcard address, which can be bound but not dialed."""
     return is_numeric(address.host) and ipaddress.ip_address(address.host).is_unspecified
 

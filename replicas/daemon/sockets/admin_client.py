@@ -89,7 +89,7 @@ class AdminConnection(Connection):
                 try:
                     self.send(encode(self._connector.challenged(challenge)))
                 except NotAuthenticated as error:
-                    self.send(encode(self._connector.parting(error)))
+                    self.send(encode(self._connector.rejection(error)))
                     self._fail(error)
             case Rejected() as rejected:
                 self._fail(refusal(rejected, self._server))

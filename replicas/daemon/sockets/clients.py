@@ -79,13 +79,13 @@ class ClientsHost(Protocol):
     """What the connections need of the daemon around them."""
 
     def now_s(self) -> float: ...
-    def stranger_came(self) -> None: ...
+    def on_connection_accepted(self) -> None: ...
     def welcome(self) -> Welcome: ...
-    def client_may(self, connection: int, rights: Rights) -> None: ...
-    def client_said(self, connection: int, message: ToReplica, body: bytes) -> None: ...
+    def set_client_rights(self, connection: int, rights: Rights) -> None: ...
+    def on_client_message(self, connection: int, message: ToReplica, body: bytes) -> None: ...
     def client_gone(self, connection: int) -> None: ...
     def asked(self, connection: int, query: Query, body: bytes) -> None: ...
-    def replica_came(self, connection: Connection) -> None: ...
+    def on_replica_connected(self, connection: Connection) -> None: ...
 
 
 class Clients:
@@ -102,10 +102,10 @@ class Clients:
         self.times_full = 0
         """How often a connection came while the limit was reached."""
         self.numbers = itertools.count(1)
-        # Invariant: a connection is in _all until it is lost, and in _strangers (oldest first) until its handshake is
-        # done. From then on a client or an operator is in _clients, by number.
+        # Invariant: a connection is in _all until it is lost, and in _unauthenticated (oldest first) until its
+        # handshake is done. From then on a client or an operator is in _clients, by number.
         self._all: dict[_Accepted, None] = {}  # ordered, so that simulations are repeatable
-        self._strangers: OrderedDict[_Accepted, float] = OrderedDict()
+        self._unauthenticated: OrderedDict[_Accepted, float] = OrderedDict()
         self._clients: dict[int, _Accepted] = {}
         self.stack_requests = StackRequests(self.send)
         self.has_expiring_grants = False
@@ -169,11 +169,11 @@ class Clients:
     def sweep(self) -> float | None:
         """Drops the strangers whose time is up. Returns when to sweep again; None if no stranger is left."""
         now = self.host.now_s()
-        while self._strangers:
-            connection, deadline = next(iter(self._strangers.items()))
+        while self._unauthenticated:
+            connection, deadline = next(iter(self._unauthenticated.items()))
             if deadline > now:
                 return deadline
-            self._drop_stranger(connection, f"said nothing valid within {HANDSHAKE_S:g} s")
+            self._drop_unauthenticated(connection, f"said nothing valid within {HANDSHAKE_S:g} s")
         return None
 
     def grants(self) -> dict[Grant, str]:
@@ -218,19 +218,19 @@ class Clients:
 
     # --- for the connections
 
-    def came(self, connection: _Accepted) -> None:
+    def on_connected(self, connection: _Accepted) -> None:
         self._all[connection] = None
-        self._strangers[connection] = self.host.now_s() + HANDSHAKE_S
-        self.host.stranger_came()
+        self._unauthenticated[connection] = self.host.now_s() + HANDSHAKE_S
+        self.host.on_connection_accepted()
         if len(self._all) <= self.most:
             return
         # Strangers are evicted; authenticated connections never are.
         self.times_full += 1
-        oldest = next(iter(self._strangers))
+        oldest = next(iter(self._unauthenticated))
         if oldest is connection:
             connection.is_surplus = True  # told why if it authenticates; evicted by the next one
         else:
-            self._drop_stranger(oldest, f"made room: {self.most} connections are the most (--connections-max)")
+            self._drop_unauthenticated(oldest, f"made room: {self.most} connections are the most (--connections-max)")
 
     def refuses(self, connection: _Accepted) -> bool:
         """After the handshake: closes the connection if there was no room when it came, and there is still none."""
@@ -243,21 +243,21 @@ class Clients:
         connection.hang_up()
         return True
 
-    def _drop_stranger(self, connection: _Accepted, why: str) -> None:
-        del self._strangers[connection]
+    def _drop_unauthenticated(self, connection: _Accepted, why: str) -> None:
+        del self._unauthenticated[connection]
         self.complain(connection, why)
         connection.abort()
 
     def gone(self, connection: _Accepted) -> None:
         self._all.pop(connection, None)
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         if self._clients.pop(connection.number, None) is not None:  # operators, too: a replica may have noted one
             self.host.client_gone(connection.number)
 
     def authenticated(self, connection: _Accepted) -> None:
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         if connection.role is Role.REPLICA:
-            self.host.replica_came(connection)
+            self.host.on_replica_connected(connection)
         else:
             self._clients[connection.number] = connection
 
@@ -292,13 +292,13 @@ class _Accepted(Connection):
         """Whether the limit was reached when it came, and there was no other stranger to evict."""
         self.questions = 0
         """An operator's unanswered queries."""
-        self.on_frame = self._shake_hands
+        self.on_frame = self._handshake
 
     def opened(self) -> None:
         self.limit_unread(UNREAD_BYTES_MAX)
         if (raw := self.socket) is not None:
             dead_peers.watch(raw, PROBE_S)
-        self._clients.came(self)
+        self._clients.on_connected(self)
 
     def lost(self) -> None:
         self._clients.gone(self)
@@ -310,7 +310,7 @@ class _Accepted(Connection):
         self._clients.complain(self, f"{UNREAD_BYTES_MAX} bytes wait for it and it does not read")
         self.abort()
 
-    def _shake_hands(self, body: bytes) -> None:
+    def _handshake(self, body: bytes) -> None:
         acceptor = self._acceptor
         if acceptor is None:
             assert self._transport is not None
@@ -354,7 +354,7 @@ class _Accepted(Connection):
                 clients.warn_of_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
         clients.authenticated(self)
         if role is Role.CLIENT and acceptor.rights.namespaces:
-            clients.host.client_may(self.number, acceptor.rights)
+            clients.host.set_client_rights(self.number, acceptor.rights)
         if self.grant is not None:
             clients.has_expiring_grants = clients.has_expiring_grants or bool(self.grant.until)
 
@@ -374,7 +374,7 @@ class _Accepted(Connection):
                 return
             raise ProtocolError(f"{type(message).__name__} from a client")
         check_ints_of_caller(body, message)
-        self._clients.host.client_said(self.number, message, body)  # type: ignore[arg-type]
+        self._clients.host.on_client_message(self.number, message, body)  # type: ignore[arg-type]
 
     def _from_operator(self, body: bytes) -> None:
         message = decode(body)

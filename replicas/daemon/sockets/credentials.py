@@ -90,7 +90,9 @@ class Credentials:
                 self._logged_error = str(error)
                 log.warning("a changed file is not used, and what it held before still is: %s", error)
             return ""
-        news = _secrets_news(keys) if stamps[0] != self._stamps[0] else "the files of certificates have changed"
+        news = (
+            _describe_secret_change(keys) if stamps[0] != self._stamps[0] else "the files of certificates have changed"
+        )
         self._stamps, self._logged_error = stamps, ""
         self.keys, self._issued = keys, issued
         if self._contexts:
@@ -159,7 +161,7 @@ class Credentials:
         return None if found is None else found[0]
 
 
-def _secrets_news(keys: Keys) -> str:
+def _describe_secret_change(keys: Keys) -> str:
     groups = ", ".join(key.group for key in keys.all)
     revoked = f"; revoked is {', '.join(sorted(keys.revoked))}" if keys.revoked else ""
     return f"the secret file has changed: accepted are the secrets {groups}, and the first is dialed with{revoked}"

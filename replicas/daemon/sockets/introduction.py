@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.wire import limits
 from dthreading.wire.codec import Codec
-from replicas.replica.known_peers import GIVEN_UP, LATER, Objection, given_up
+from replicas.replica.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
@@ -37,7 +37,7 @@ introductions: Final[Codec[Introduction]] = Codec(
 )
 
 
-def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is_founder: bool) -> Objection | None:
+def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is_founder: bool) -> PeerRefusal | None:
     """Why the link is refused; None if it is accepted, and then `core` has noted the peer's address.
 
     Args:
@@ -49,14 +49,14 @@ def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is
     """
     source = introduction.replica
     if not own:
-        return Objection(LATER, "this replica is being admitted")
+        return PeerRefusal(LATER, "this replica is being admitted")
     group = core.paxos.configuration.cluster if core is not None else ""
     if group and introduction.cluster and (sentence := given_up(source, introduction.cluster, group)):
-        return Objection(GIVEN_UP, sentence)
+        return PeerRefusal(GIVEN_UP, sentence)
     if group and introduction.cluster not in {"", group}:
         reason = f"replica {source} belongs to the group {introduction.cluster}, this one to {group}"
     elif introduction.to < own and introduction.cluster and not is_founder:
-        return Objection(LATER, f"replica {own} is about to take the place of replica {introduction.to} here")
+        return PeerRefusal(LATER, f"replica {own} is about to take the place of replica {introduction.to} here")
     elif introduction.to != own:
         reason = f"replica {source} means to reach replica {introduction.to}, and this is replica {own}"
     elif source == own:
@@ -66,8 +66,8 @@ def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is
     elif core is None or not introduction.cluster:
         return None
     else:
-        objection = core.known_peers.objection(source, introduction.incarnation, core.machine)
-        if objection is None:
+        refusal = core.known_peers.refusal_reason(source, introduction.incarnation, core.machine)
+        if refusal is None:
             core.known_peers.met(source, introduction.address, core.machine)
-        return objection
-    return Objection("wrong_group", reason)
+        return refusal
+    return PeerRefusal("wrong_group", reason)

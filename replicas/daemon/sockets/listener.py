@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.private_files import make_folders
-from dthreading.wire.unix_sockets import PATH_BYTES_MAX, connect, nameable
+from dthreading.wire.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.streams import Server
@@ -192,7 +192,7 @@ def _unix(path: Path, *, any_length: bool) -> socket.socket:
             _remove_stale(path)
         former = os.umask(0o177)
         try:
-            with nameable(str(path)) as name:
+            with bindable_path(str(path)) as name:
                 listening.bind(name)
         finally:
             os.umask(former)

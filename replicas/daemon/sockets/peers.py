@@ -34,7 +34,7 @@ from replicas.daemon.sockets.tls_streams import binding, dial
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, Objection
+from replicas.replica.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, PeerRefusal
 from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
@@ -93,10 +93,10 @@ class PeersHost(Protocol):
 
     def link_up(self, replica: int) -> None: ...
     def luck(self) -> float: ...
-    def introduced(self, introduction: Introduction) -> Objection | None:
+    def introduced(self, introduction: Introduction) -> PeerRefusal | None:
         """A peer has dialed us. Returns why its link is refused; None if it is accepted."""
 
-    def peer_said(self, source: int, message: PeerMessage) -> None: ...
+    def on_peer_message(self, source: int, message: PeerMessage) -> None: ...
 
 
 class Peers:
@@ -205,7 +205,7 @@ class Peers:
             if raw is not None and raw.family != socket.AF_UNIX and dead_peers.quiet_ms(raw) >= span_ms
         }
 
-    def came(self, connection: Connection) -> None:
+    def on_connected(self, connection: Connection) -> None:
         """A replica has dialed us and authenticated; its next frame is its introduction."""
         connection.on_frame = lambda body: self._introduced(connection, introductions.decode(body))
 
@@ -232,7 +232,7 @@ class Peers:
             former.hang_up()
         dialer = self._dialers.get(source)
         if dialer is not None:
-            dialer.hurry()
+            dialer.skip_backoff()
         if introduction.cluster:
             connection.on_frame = partial(self.from_member, source)
             connection.both_ways = not connection.is_old
@@ -243,13 +243,13 @@ class Peers:
         """Handles a frame on a connection that is known to be that member's."""
         if body != self._last_body:  # followers often send identical acknowledgements
             self._last_message, self._last_body = codec.decode(body), body
-        self.host.peer_said(source, self._last_message)
+        self.host.on_peer_message(source, self._last_message)
 
     def _from_unformed(self, source: int, message: PeerMessage) -> None:
         # A replica that is in no group has no vote: it may only report its status.
         if not isinstance(message, FormationStatus):
             raise ProtocolError(f"{type(message).__name__} from a replica that is in no group")
-        self.host.peer_said(source, message)
+        self.host.on_peer_message(source, message)
 
 
 class _Dialer:
@@ -297,7 +297,7 @@ class _Dialer:
         if self._current is not None:
             self._current.hang_up()
 
-    def hurry(self) -> None:
+    def skip_backoff(self) -> None:
         """The peer has just dialed us, so it is up: skips the pause before the next attempt."""
         if self._timer is not None and self._current is None and not self._stopped:
             self._timer.cancel()
@@ -414,7 +414,7 @@ class _Dialed(Connection):
                 try:
                     proof = self._connector.challenged(challenge)
                 except NotAuthenticated as error:
-                    self.send(encode(self._connector.parting(error)))
+                    self.send(encode(self._connector.rejection(error)))
                     self.flush()
                     if isinstance(error, Relayed):
                         self._dialer.relayed = True

@@ -14,7 +14,7 @@ import socket
 from asyncio import BufferedProtocol
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from dthreading.wire.unix_sockets import nameable
+from dthreading.wire.unix_sockets import bindable_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,7 @@ async def connect(loop: Loop, address: tuple[str, int] | str, protocol: Buffered
 
     """
     if isinstance(address, str):
-        with nameable(address) as name:
+        with bindable_path(address) as name:
             return await _connect(loop, socket.AF_UNIX, name, protocol)
     try:
         found = await loop.getaddrinfo(*address, type=socket.SOCK_STREAM)

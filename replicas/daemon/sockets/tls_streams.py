@@ -132,7 +132,7 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
     def begin(self) -> None:
         """Sends the ClientHello."""
         self._channel.decrypt(b"")
-        self._stream.write(self._channel.leaving())
+        self._stream.write(self._channel.pending_output())
 
     # --- to the stream
 
@@ -148,7 +148,7 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
             else:
                 plain = channel.decrypt_in_place(shared_buffer, nbytes)
         except ProtocolError as error:
-            self._stream.write(channel.leaving())  # the alert
+            self._stream.write(channel.pending_output())  # the alert
             connection.broken(str(error))
             connection.abort()
             return
@@ -156,7 +156,7 @@ class SecureStream(asyncio.Transport, asyncio.BufferedProtocol):
             connection.buffer_updated(plain)
             return
         if self._binding is None:
-            self._stream.write(channel.leaving())
+            self._stream.write(channel.pending_output())
             if channel.established:
                 self._established()
         if plain:

@@ -52,7 +52,7 @@ class JoinRequestHost(Protocol):
 
     def admitted(self, admission: Admission) -> None: ...
     def fail(self, code: ExitCode, sentence: str) -> None: ...
-    def is_led(self) -> bool: ...
+    def has_leader(self) -> bool: ...
 
 
 class JoinRequest:
@@ -129,7 +129,7 @@ class JoinRequest:
 
     async def _run(self) -> None:
         at = 0
-        while at < len(self._servers) or not self._host.is_led():
+        while at < len(self._servers) or not self._host.has_leader():
             server = self._servers[at % len(self._servers)]
             at += 1
             pause_s = PAUSE_S / len(self._servers)

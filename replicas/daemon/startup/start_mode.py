@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.placement import is_everywhere, listening_for
+from replicas.daemon.settings.placement import is_wildcard, listening_for
 from replicas.daemon.sockets.peers import dialable
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import EntryKind, decode_configuration
@@ -38,12 +38,12 @@ def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
     replica, history = _history(storage)
     known = [member.address for configuration in history for member in configuration.members if member.id == replica]
     if not known:  # it is new, or a newcomer that has not learned of itself yet
-        if options.flaw and not (replica and options.has_explicit_address and not is_everywhere(options.address)):
+        if options.flaw and not (replica and options.has_explicit_address and not is_wildcard(options.address)):
             raise BadOptions(options.flaw)
         return replace(options, stored_id=replica)
     members = dialable({member.id: member.address for member in history[-1].members if member.id != replica})
     is_meant = options.has_explicit_address or not (options.flaw or options.join)
-    if not members and is_meant and not is_everywhere(options.address):
+    if not members and is_meant and not is_wildcard(options.address):
         address = options.address  # a group of one may move: no peer has to find it
     else:
         address = Address.parse(known[-1])

@@ -13,7 +13,7 @@ from dthreading.wire.text import family_of, text_of
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, Kind
 from replicas.daemon.settings.options import PATHS
-from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_everywhere
+from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
 from replicas.installing.systemd_service import parsed
 
 __all__ = ["HostEntry", "Plan", "read_plan"]
@@ -152,7 +152,7 @@ def _entry(name: str, values: dict[str, Any]) -> HostEntry:
 def _address(text: str) -> Address:
     has_port = ":" in text and not family_of(text) and not text.endswith("]")
     address = Address.parse(text if has_port else str(Address(text.strip("[]"), DEFAULT_PORT)))
-    if address.path or not address.port or is_everywhere(address) or {*address.host} & {*" ,/@"}:
+    if address.path or not address.port or is_wildcard(address) or {*address.host} & {*" ,/@"}:
         raise BadOptions(f'{text!r} is no address at which others could find it: write address = "HOST" or HOST:PORT')
     return address
 

@@ -51,16 +51,16 @@ class Early:
 
     def watch(self, machine: Machine) -> None:
         """Notes what is foreseen from that state."""
-        foresee = machine.foresee
+        predict_answer = machine.predict_answer
 
         def watched(call: Call) -> Any:
-            found = foresee(call)
+            found = predict_answer(call)
             if found is not None:
                 foreseen = Foreseen(machine.ballot_in_force, machine.applied, found[1][0])
                 self._foreseen.setdefault(call[:3], []).append(foreseen)
             return found
 
-        machine.foresee = watched  # type: ignore[method-assign]
+        machine.predict_answer = watched  # type: ignore[method-assign]
 
     def decided(self, slot: int, replies: list[Said]) -> None:
         """The witness answers this, and `Told` knows it."""

@@ -50,14 +50,14 @@ class Rounds:
 
     def _overhear(self) -> None:
         core = self._core
-        client_said, peer_said, takes = core.client_said, core.peer_said, core._streams.takes
+        on_client_message, on_peer_message, takes = core.on_client_message, core.on_peer_message, core._streams.takes
 
         def hears_client(connection: int, message: Any, body: bytes) -> None:
             if type(message) is wire.Keepalive:
                 self._asks((message.session, message.beat))
             elif type(message) is wire.Call:
                 self._asks((message.session, message.call_slot, message.number))
-            client_said(connection, message, body)
+            on_client_message(connection, message, body)
 
         def hears_peer(source: int, message: Any) -> None:
             if type(message) is Accepted:
@@ -68,7 +68,7 @@ class Rounds:
                 self._asks((message.session, message.beat))
             elif type(message) is KeepaliveConfirmed:
                 self._vouched.add((message.session, message.beat))
-            peer_said(source, message)
+            on_peer_message(source, message)
 
         def taken(source: int, forward: Forward) -> bool:
             self._reigns()
@@ -81,7 +81,7 @@ class Rounds:
             self._taken[source] = (forward.stream, forward.number + 1)
             return True
 
-        core.client_said, core.peer_said = hears_client, hears_peer  # type: ignore[method-assign]
+        core.on_client_message, core.on_peer_message = hears_client, hears_peer  # type: ignore[method-assign]
         core._streams.takes = taken  # type: ignore[method-assign]
 
     def _reigns(self) -> None:

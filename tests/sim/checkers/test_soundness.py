@@ -64,7 +64,7 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "nobody speaks to session": lambda core, session: core.clients._connection_of_session.pop(session),
     "has ended, and is connected": lambda core, session: core.machine.sessions.pop(session),
     "lives for ever": lambda core, session: core._leadership._sessions.drop(session),  # type: ignore[union-attr]
-    "of a lease of": lambda core, _: core._leadership._sessions.slept(60_000),  # type: ignore[union-attr]
+    "of a lease of": lambda core, _: core._leadership._sessions.extend_all(60_000),  # type: ignore[union-attr]
     "is opened for connection": lambda core, _: core.clients._connection_of_nonce.update({b"n": 77}),
     "to its clients it is a newcomer": lambda core, _: setattr(core, "_learns", True),
     "it serves under another ballot": lambda core, _: setattr(core.machine, "ballot_in_force", (0, 0)),
@@ -144,10 +144,10 @@ class Quiet:
         self._streams = SimpleNamespace(takes=lambda source, forward: True)
         self.clients = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
 
-    def client_said(self, connection: int, message: Any, body: bytes) -> None:
+    def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
         """Nothing comes of it."""
 
-    def peer_said(self, source: int, message: Any) -> None:
+    def on_peer_message(self, source: int, message: Any) -> None:
         """Nothing comes of it."""
 
 
@@ -159,7 +159,7 @@ def _quiet() -> tuple[Any, Rounds]:
 def _beats(core: Any, rounds: Rounds, beat: int, *members: int) -> None:
     rounds.sent(Accept(core.paxos.ballot, 1, 1, b"", (), 0, 0, beat))
     for member in members:
-        core.peer_said(member, Accepted(core.paxos.ballot, 0, 0, beat))
+        core.on_peer_message(member, Accepted(core.paxos.ballot, 0, 0, beat))
 
 
 def test_an_alive_and_a_read_need_a_round_that_began_after_them() -> None:
@@ -167,9 +167,9 @@ def test_an_alive_and_a_read_need_a_round_that_began_after_them() -> None:
     core, rounds = _quiet()
     alive, read = wire.Alive(9, 4), wire.Reply(2, 7, wire.Status.OK, True)
     rounds.sent(Accept(core.paxos.ballot, 1, 1, b"", (), 0, 0, 1))
-    core.client_said(5, wire.Keepalive(9, 4), b"")
-    core.client_said(5, wire.Call(9, 2, 7, 1, "locked", (), False), b"")
-    core.peer_said(2, Accepted(core.paxos.ballot, 0, 0, 1))
+    core.on_client_message(5, wire.Keepalive(9, 4), b"")
+    core.on_client_message(5, wire.Call(9, 2, 7, 1, "locked", (), False), b"")
+    core.on_peer_message(2, Accepted(core.paxos.ballot, 0, 0, 1))
     for words in ([(5, alive)], [(5, read)]):
         with pytest.raises(AssertionError, match=r"1 of .* have confirmed it"):
             rounds.says(words, [])
@@ -184,7 +184,7 @@ def test_an_alive_and_a_read_need_a_round_that_began_after_them() -> None:
 
 def test_a_call_that_the_log_has_answered_needs_no_round() -> None:
     core, rounds = _quiet()
-    core.client_said(5, wire.Call(9, 1, 1, 1, "release", (), False), b"")
+    core.on_client_message(5, wire.Call(9, 1, 1, 1, "release", (), False), b"")
     rounds.says([(5, wire.Reply(1, 1, wire.Status.OK, None))], [])
 
 

@@ -169,7 +169,7 @@ def test_a_forgotten_call_is_found_though_all_is_well() -> None:
     world.kernel.run_until(MENDING_US)
     client = world.clients[0]
     host = world.hosts[client.line.replica]
-    said = host.core.client_said
+    said = host.core.on_client_message
     forgotten: list[Any] = []
 
     def forgets(connection: int, message: Any, body: bytes) -> None:
@@ -178,7 +178,7 @@ def test_a_forgotten_call_is_found_though_all_is_well() -> None:
         else:
             said(connection, message, body)
 
-    host.core.client_said = forgets
+    host.core.on_client_message = forgets
     with pytest.raises(AssertionError, match=r"has overtaken|still waits for"):
         world.kernel.run_until(3 * MENDING_US + GRACE_US)
     assert forgotten

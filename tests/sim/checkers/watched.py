@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dthreading.session.calls import READ
-from dthreading.session.retry_policy import Fate
+from dthreading.session.retry_policy import NextStep
 from dthreading.wire.messages import Alive, Status
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica
@@ -191,8 +191,8 @@ class WatchedClient(SimulatedClient):
                 self._unconfirmed.append((ask, call, since, ahead))
         super()._tell_news()
 
-    def _fated(self, running: Any, call: PendingCall, fate: Fate) -> None:
-        if fate is not Fate.LOST and running.released is None:
+    def _fated(self, running: Any, call: PendingCall, fate: NextStep) -> None:
+        if fate is not NextStep.LOST and running.released is None:
             self._watch.told.takes_for_undone(call)
 
     def _give_up(self, running: Any, call: PendingCall) -> Any:

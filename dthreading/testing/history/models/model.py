@@ -42,7 +42,7 @@ class Model:
         self.ending = frozenset(call.session for call in calls if call.operation == SESSION_ENDED)
         self._process_of = {call.session: call.process for call in calls}
 
-    def givers(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
+    def releasable_sessions(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
         """The sessions whose holding this call may give back: its own, and those of `sessions` that are earlier
         sessions of its process, which the group has not ended yet.
         """

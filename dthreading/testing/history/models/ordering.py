@@ -22,7 +22,7 @@ WINDOW_MAX = 64
 """How many candidates for the next item are considered. A history with more overlap cannot be searched anyway."""
 
 
-class _Passage(NamedTuple):
+class _PutAndGet(NamedTuple):
     put: Call
     get: Call | None
 
@@ -44,16 +44,16 @@ def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, 
     passages = []
     for call in sorted(puts, key=lambda put: put.called):
         waiting = takers[items[call.number]]
-        passages.append(_Passage(call, waiting.popleft() if waiting else None))
+        passages.append(_PutAndGet(call, waiting.popleft() if waiting else None))
     order = _sort(passages)
-    return [passage.put for passage in order], [passage.get for passage in order if passage.get is not None]
+    return [pair.put for pair in order], [pair.get for pair in order if pair.get is not None]
 
 
-def _sort(passages: list[_Passage]) -> list[_Passage]:
+def _sort(passages: list[_PutAndGet]) -> list[_PutAndGet]:
     """Repeatedly picks an item that no remaining one certainly precedes, at either its put or its get."""
     remaining = dict(enumerate(passages))
-    first_put = [(passage.put.end, index) for index, passage in remaining.items()]
-    first_got = [(passage.got[1], index) for index, passage in remaining.items()]
+    first_put = [(pair.put.end, index) for index, pair in remaining.items()]
+    first_got = [(pair.got[1], index) for index, pair in remaining.items()]
     heapq.heapify(first_put)
     heapq.heapify(first_got)
     order = []
@@ -63,10 +63,10 @@ def _sort(passages: list[_Passage]) -> list[_Passage]:
         while first_got[0][1] not in remaining:
             heapq.heappop(first_got)
         chosen = best = None
-        for looked, (index, passage) in enumerate(remaining.items()):
-            if looked == WINDOW_MAX or passage.put.called > first_put[0][0]:
+        for looked, (index, pair) in enumerate(remaining.items()):
+            if looked == WINDOW_MAX or pair.put.called > first_put[0][0]:
                 break
-            if passage.got[0] <= first_got[0][0] and (best is None or passage.got[1] < best):
-                chosen, best = index, passage.got[1]
+            if pair.got[0] <= first_got[0][0] and (best is None or pair.got[1] < best):
+                chosen, best = index, pair.got[1]
         order.append(remaining.pop(next(iter(remaining)) if chosen is None else chosen))
     return order

@@ -41,7 +41,7 @@ class TakenItem(NamedTuple):
     """The group certainly knows that the getter received it."""
 
 
-class Stock(NamedTuple):
+class QueueState(NamedTuple):
     """A queue's state."""
 
     items: tuple[Any, ...]
@@ -68,8 +68,8 @@ class SimpleQueue(Model):
         self.maxsize = maxsize
         self.redelivers = bool(redeliver)
 
-    def initial(self) -> Stock:
-        return Stock((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
+    def initial(self) -> QueueState:
+        return QueueState((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
@@ -84,7 +84,7 @@ class SimpleQueue(Model):
 
     # --- in and out
 
-    def do_put(self, state: Stock, call: Call) -> Answers:
+    def do_put(self, state: QueueState, call: Call) -> Answers:
         if state.is_shutdown:
             yield Error("ShutDown"), state
         elif not is_full(state):
@@ -93,7 +93,7 @@ class SimpleQueue(Model):
         elif may_fail(call, 1):
             yield Error("Full"), state
 
-    def do_get(self, state: Stock, call: Call) -> Answers:
+    def do_get(self, state: QueueState, call: Call) -> Answers:
         if state.items:
             entry, following = self._pop(state)
             if call.session in self.ending or call.number in self._given_up:
@@ -108,13 +108,13 @@ class SimpleQueue(Model):
         elif may_fail(call):
             yield Error("Empty"), state
 
-    def _push(self, state: Stock, call: Call) -> Stock:
+    def _push(self, state: QueueState, call: Call) -> QueueState:
         return state._replace(items=(*state.items, self._items[call.number]))
 
-    def _pop(self, state: Stock) -> tuple[Any, Stock]:
+    def _pop(self, state: QueueState) -> tuple[Any, QueueState]:
         return state.items[0], state._replace(items=state.items[1:])
 
-    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(items=(*entries, *state.items))
 
     def _item(self, entry: Any) -> Any:
@@ -123,21 +123,21 @@ class SimpleQueue(Model):
 
     # --- reads
 
-    def do_qsize(self, state: Stock, call: Call) -> Answers:
+    def do_qsize(self, state: QueueState, call: Call) -> Answers:
         yield len(state.items), state
 
-    def do_empty(self, state: Stock, call: Call) -> Answers:
+    def do_empty(self, state: QueueState, call: Call) -> Answers:
         yield not state.items, state
 
     # --- sessions
 
-    def ended(self, state: Stock, session: str) -> Iterator[Stock]:
+    def ended(self, state: QueueState, session: str) -> Iterator[QueueState]:
         own = [taken for taken in state.taken if taken.session == session]
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken.session != session]))
-        for back in self._what_comes_back(own):
+        for back in self._requeue_choices(own):
             yield self._give_back(rest, back, len(own) - len(back))
 
-    def _what_comes_back(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
+    def _requeue_choices(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
         """Each possible set of returning items; first those with the items that another get received later.
 
         Items that no get received again are interchangeable: of each run of them only the number counts.
@@ -157,7 +157,7 @@ class SimpleQueue(Model):
         for choice in product(*runs):
             yield [taken for run in choice for taken in run]
 
-    def _give_back(self, state: Stock, back: list[TakenItem], lost: int) -> Stock:
+    def _give_back(self, state: QueueState, back: list[TakenItem], lost: int) -> QueueState:
         # Another session may have reported some of them done: no more can be lost than are unfinished.
         in_progress = max(0, state.unfinished - len(state.items))
         if self.redelivers:
@@ -171,7 +171,7 @@ class SimpleQueue(Model):
             return state
         return state._replace(unfinished=state.unfinished - lost, joiners=frozenset(), told=state.told | state.joiners)
 
-    def undone(self, state: Stock, call: Call) -> Iterable[Stock]:
+    def undone(self, state: QueueState, call: Call) -> Iterable[QueueState]:
         own = [taken for taken in state.taken if taken.number == call.after]
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken not in own]))
         return (self._give_back(rest, own, 0),)
@@ -187,11 +187,11 @@ class Queue(SimpleQueue):
 
     counts_tasks: ClassVar[bool] = True
 
-    def do_task_done(self, state: Stock, call: Call) -> Answers:
+    def do_task_done(self, state: QueueState, call: Call) -> Answers:
         if state.unfinished <= 0:
             yield Error("ValueError"), state
             return
-        for session in self.givers(call, [taken.session for taken in state.taken]):
+        for session in self.releasable_sessions(call, [taken.session for taken in state.taken]):
             # A task_done() shows that the thread has received the items of its earlier gets.
             before = [
                 taken._replace(arrived=True) if (taken.session, taken.thread) == (session, call.thread) else taken
@@ -206,34 +206,34 @@ class Queue(SimpleQueue):
         lost = call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost"
         return ("begin_join", "fail_join") if lost else super().parts(call)
 
-    def do_begin_join(self, state: Stock, call: Call) -> Answers:
+    def do_begin_join(self, state: QueueState, call: Call) -> Answers:
         if state.unfinished:
             yield Error("TasksLost"), state._replace(joiners=state.joiners | {call.number})
 
-    def do_fail_join(self, state: Stock, call: Call) -> Answers:
+    def do_fail_join(self, state: QueueState, call: Call) -> Answers:
         if call.number in state.told:
             yield Error("TasksLost"), state
 
-    def do_join(self, state: Stock, call: Call) -> Answers:
+    def do_join(self, state: QueueState, call: Call) -> Answers:
         if not state.unfinished:
             yield None, state
 
-    def do_full(self, state: Stock, call: Call) -> Answers:
+    def do_full(self, state: QueueState, call: Call) -> Answers:
         yield is_full(state), state
 
-    def do_unfinished_tasks(self, state: Stock, call: Call) -> Answers:
+    def do_unfinished_tasks(self, state: QueueState, call: Call) -> Answers:
         yield state.unfinished, state
 
-    def do_maxsize(self, state: Stock, call: Call) -> Answers:
+    def do_maxsize(self, state: QueueState, call: Call) -> Answers:
         yield state.maxsize, state
 
-    def do_set_maxsize(self, state: Stock, call: Call) -> Answers:
+    def do_set_maxsize(self, state: QueueState, call: Call) -> Answers:
         yield None, state._replace(maxsize=call.argument(0, 0))
 
-    def do_is_shutdown(self, state: Stock, call: Call) -> Answers:
+    def do_is_shutdown(self, state: QueueState, call: Call) -> Answers:
         yield state.is_shutdown, state
 
-    def do_shutdown(self, state: Stock, call: Call) -> Answers:
+    def do_shutdown(self, state: QueueState, call: Call) -> Answers:
         if not call.argument(0, False):
             yield None, state._replace(is_shutdown=True)
             return
@@ -244,10 +244,10 @@ class Queue(SimpleQueue):
 class LifoQueue(Queue):
     """`queue.LifoQueue(maxsize, redeliver)`. Returning items go on top."""
 
-    def _pop(self, state: Stock) -> tuple[Any, Stock]:
+    def _pop(self, state: QueueState) -> tuple[Any, QueueState]:
         return state.items[-1], state._replace(items=state.items[:-1])
 
-    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(items=(*state.items, *reversed(entries)))
 
     def estimates(self, calls: Calls) -> Estimates:
@@ -270,7 +270,7 @@ class PriorityQueue(Queue):
                 except (TypeError, ValueError) as error:
                     self._without_priority[call.number] = type(error).__name__
 
-    def do_put(self, state: Stock, call: Call) -> Answers:
+    def do_put(self, state: QueueState, call: Call) -> Answers:
         wrong = self._without_priority.get(call.number)
         if wrong is not None:
             return ((Error(wrong), state),)
@@ -279,14 +279,14 @@ class PriorityQueue(Queue):
         except TypeError:  # raised by the put of an incomparable item, never by a get
             return ((Error("TypeError"), state),)
 
-    def _push(self, state: Stock, call: Call) -> Stock:
+    def _push(self, state: QueueState, call: Call) -> QueueState:
         key = self._priorities[call.number]
         # It goes behind equal entries; if it returns, it goes in front of later ones.
         equal = [entry for entry in (*state.items, *[taken.entry for taken in state.taken]) if entry[0] == key]
         turn = 1 + max([entry[1] for entry in equal], default=0)
         return _insert(state, (key, turn, self._items[call.number]))
 
-    def _push_back(self, state: Stock, entries: list[Any]) -> Stock:
+    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
         for entry in reversed(entries):
             try:
                 state = _insert(state, entry)
@@ -301,7 +301,7 @@ class PriorityQueue(Queue):
         return {}
 
 
-def _insert(state: Stock, entry: tuple[Any, int, Any]) -> Stock:
+def _insert(state: QueueState, entry: tuple[Any, int, Any]) -> QueueState:
     """Inserts the entry in order. Raises TypeError if it cannot be compared with the entries that it meets."""
     items = list(state.items)
     if items and items[-1] < entry:
@@ -311,5 +311,5 @@ def _insert(state: Stock, entry: tuple[Any, int, Any]) -> Stock:
     return state._replace(items=tuple(items))
 
 
-def is_full(state: Stock) -> bool:
+def is_full(state: QueueState) -> bool:
     return 0 < state.maxsize <= len(state.items)

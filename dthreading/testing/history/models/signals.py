@@ -46,17 +46,17 @@ class Semaphore(Model):
 
     def do_release(self, state: Permits, call: Call) -> Answers:
         n = call.argument(0, 1)
-        if self._is_too_much(state, n):
+        if self._is_invalid_release(state, n):
             yield Error("ValueError"), state
         else:
             taken = dict(state.taken)
-            for session in self.givers(call, [session for session in taken if taken[session] >= n]):
+            for session in self.releasable_sessions(call, [session for session in taken if taken[session] >= n]):
                 yield None, self._taken(state._replace(free=state.free + n), session, -n)
 
     def do_value(self, state: Permits, call: Call) -> Answers:
         yield state.free, state
 
-    def _is_too_much(self, state: Permits, n: int) -> bool:
+    def _is_invalid_release(self, state: Permits, n: int) -> bool:
         return n < 1
 
     def _taken(self, state: Permits, session: str, n: int) -> Permits:
@@ -79,7 +79,7 @@ class Semaphore(Model):
             yield self.initial()
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
-        if self._is_too_much(state, 1):
+        if self._is_invalid_release(state, 1):
             return (state,)
         return (self._taken(state._replace(free=state.free + 1), call.session, -1),)
 
@@ -87,7 +87,7 @@ class Semaphore(Model):
 class BoundedSemaphore(Semaphore):
     """`threading.BoundedSemaphore(value)`."""
 
-    def _is_too_much(self, state: Permits, n: int) -> bool:
+    def _is_invalid_release(self, state: Permits, n: int) -> bool:
         return n < 1 or state.free + n > self.value
 
 
