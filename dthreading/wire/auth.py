@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from dthreading.wire.grants import Grant
 
 __all__ = [
-    "ANOTHERS",
     "ENCRYPT",
     "UNIX",
+    "UNIX_OF_OTHER_USER",
     "Acceptor",
     "Binding",
     "Connector",
@@ -100,7 +100,7 @@ class Binding(NamedTuple):
 UNIX: Final = Binding("")
 """A Unix socket, which no relay can reach."""
 
-ANOTHERS: Final = Binding("", local=False)
+UNIX_OF_OTHER_USER: Final = Binding("", local=False)
 """A Unix socket that another user listens on: the listener has to prove itself."""
 
 

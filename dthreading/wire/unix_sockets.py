@@ -12,7 +12,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from dthreading.wire.auth import ANOTHERS, UNIX, Binding
+from dthreading.wire.auth import UNIX, UNIX_OF_OTHER_USER, Binding
 from dthreading.wire.platforms import SO_NOSIGPIPE
 
 __all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "to_unix"]
@@ -75,4 +75,4 @@ def to_unix(connection: socket.socket) -> Binding:
     yet.
     """
     peer, user = peer_of(connection), os.geteuid()
-    return UNIX if peer is None or user == 0 or peer.user in {0, user} else ANOTHERS
+    return UNIX if peer is None or user == 0 or peer.user in {0, user} else UNIX_OF_OTHER_USER

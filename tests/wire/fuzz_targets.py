@@ -16,7 +16,7 @@ import msgpack
 
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
 from dthreading.wire import codec, limits, messages, module_names, values
-from dthreading.wire.auth import ANOTHERS, UNIX, Acceptor, Binding, Connector
+from dthreading.wire.auth import UNIX, UNIX_OF_OTHER_USER, Acceptor, Binding, Connector
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.keys import Key, Keys
 from replicas.daemon.sockets.introduction import Introduction, introductions
@@ -178,7 +178,7 @@ def connectors(luck: random.Random) -> int:
     the kernel says that it is our own user's.)
     """
     connector = Connector(messages.Role.CLIENT, Key.of(b"s" * 32), b"n" * 16)
-    connector.hello(luck.choice([ANOTHERS if binding == UNIX else binding for binding in BINDINGS]))
+    connector.hello(luck.choice([UNIX_OF_OTHER_USER if binding == UNIX else binding for binding in BINDINGS]))
     challenge = words.message(luck, luck.choice((messages.Challenge, messages.BoundChallenge)))
     try:
         connector.challenged(challenge)

@@ -9,7 +9,7 @@ import hmac
 import pytest
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.auth import ANOTHERS, ENCRYPT, UNIX, Acceptor, Binding, Connector, Relayed, refusal
+from dthreading.wire.auth import ENCRYPT, UNIX, UNIX_OF_OTHER_USER, Acceptor, Binding, Connector, Relayed, refusal
 from dthreading.wire.keys import Key, Keys
 from dthreading.wire.messages import BoundChallenge, Challenge, Hello, Proof, Rejected, Role
 
@@ -53,13 +53,13 @@ def test_nothing_is_asked_on_a_unix_socket() -> None:
 def test_two_users_prove_themselves_on_a_unix_socket() -> None:
     """One that anybody may open. Whoever has a secret gets in where nothing is asked, too: with his own replica."""
     one, other = connector(), acceptor(binding=UNIX)
-    assert other.step(one.challenged(challenge_of(other, one, ANOTHERS))) is None
+    assert other.step(one.challenged(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
     assert other.key == Key.of(SECRET)
     own, stranger = Acceptor(None, B, UNIX), connector(secret=None)
     challenge = own.step((one := connector()).hello(UNIX))
     assert isinstance(challenge, Challenge)
     assert own.step(one.challenged(challenge)) is None
-    asked = acceptor(binding=UNIX).step(stranger.hello(ANOTHERS))
+    asked = acceptor(binding=UNIX).step(stranger.hello(UNIX_OF_OTHER_USER))
     assert isinstance(asked, Challenge)
     with pytest.raises(NotAuthenticated):
         stranger.challenged(asked)
@@ -73,10 +73,10 @@ def test_a_server_without_the_secret_learns_nothing() -> None:
     assert not one.satisfied
 
 
-@pytest.mark.parametrize("binding", [HERE, SEALED, ANOTHERS], ids=["plain", "encrypted", "another user's"])
+@pytest.mark.parametrize("binding", [HERE, SEALED, UNIX_OF_OTHER_USER], ids=["plain", "encrypted", "another user's"])
 def test_a_server_that_wants_no_proof_is_not_believed_by_a_client_that_has_a_secret(binding: Binding) -> None:
     one = connector()
-    challenge = Acceptor(None, B, UNIX if binding == ANOTHERS else binding).step(one.hello(binding))
+    challenge = Acceptor(None, B, UNIX if binding == UNIX_OF_OTHER_USER else binding).step(one.hello(binding))
     assert isinstance(challenge, Challenge)
     with pytest.raises(NotAuthenticated):
         one.challenged(challenge)
