@@ -18,7 +18,7 @@ from dthreading.connection.resolve import numeric
 from dthreading.session.calls import ACQUIRE, GET, PUT, RELEASE, CallPolicy, PendingCall, Target
 from dthreading.session.core import ClientSession
 from dthreading.session.lease import State
-from dthreading.wire.keys import Key
+from dthreading.wire.auth.keys import Key
 from dthreading.wire.messages import Lifetime, Status
 from tests.server.cluster import Cluster
 

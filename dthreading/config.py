@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading import child_processes, setting_parsers
 from dthreading.errors import WrongGroup
-from dthreading.wire.identity import Certificates
+from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
-from dthreading.wire.text import absolute
+from dthreading.wire.system.text import absolute
 
 __all__ = [
     "VARIABLES",

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from dthreading.wire.identity import Certificates
+from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.text import absolute, is_numeric, suggested_unix_address
+from dthreading.wire.system.text import absolute, is_numeric, suggested_unix_address
 
 __all__ = ["certificates", "nameservers", "namespace", "seconds", "servers"]
 

@@ -21,8 +21,8 @@ import sys
 from itertools import pairwise
 from typing import Final
 
-from dthreading.wire.lazy_import import loading
-from dthreading.wire.processes import Process, find
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system.processes import Process, find
 
 __all__ = ["current", "notice"]
 

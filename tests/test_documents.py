@@ -339,7 +339,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/performance.md"])
 def test_files_that_a_page_names_are_there(page: str) -> None:
-    """By their whole path or its end, as in `wire/auth.py` and `tests/sim/`."""
+    """By their whole path or its end, as in `wire/auth/handshake.py` and `tests/sim/`."""
     named = re.findall(r"`([\w.-]+(?:/[\w.-]+)+\.\w+|[\w./-]+/)`", (ROOT / page).read_text(encoding="utf-8"))
     # A clone's own folders, and not what was built or installed in it.
     tops = ("benchmarks", "compat", "deploy", "docs", "dthreading", "examples", "replicas", "tests")

@@ -17,8 +17,8 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeVar
 
 from dthreading.primitives import naming
-from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.modules.lazy_import import loading
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Iterable

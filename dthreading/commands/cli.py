@@ -30,7 +30,7 @@ from dthreading.commands import (
 from dthreading.commands.failures import Failed
 from dthreading.commands.printing import print_error
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.completion import add_completion
+from dthreading.wire.system.completion import add_completion
 
 __all__ = ["main", "make_parser"]
 

@@ -13,7 +13,7 @@ from dthreading.commands.failures import Refused
 from dthreading.commands.lookup import add_name, described, find_one, place_of, send_order, signature
 from dthreading.commands.printing import print_json, say, who
 from dthreading.commands.questions import settings_of
-from dthreading.wire.project_root import project_of
+from dthreading.wire.modules.project_root import project_of
 
 __all__ = ["add_parser"]
 

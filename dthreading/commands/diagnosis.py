@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Diagnoses a group from its replicas' statuses: one sentence for each problem, for `dthreading status`.
 
-Each replica's own problems come from `wire/worries.py`. This adds those that only show from outside: who does not
-answer, and who does not belong with the others.
+Each replica's own problems come from `wire/reports/worries.py`. This adds those that only show from outside: who
+does not answer, and who does not belong with the others.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from dthreading.wire.group_ids import descends
-from dthreading.wire.worries import UNKNOWN_ID, Kind, Worry, worries_of
+from dthreading.wire.reports.worries import UNKNOWN_ID, Kind, Worry, worries_of
 
 __all__ = ["ids_of", "is_stray", "worries", "zone_warning"]
 

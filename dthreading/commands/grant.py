@@ -18,10 +18,10 @@ from dthreading.commands.printing import say
 from dthreading.commands.questions import settings_of
 from dthreading.connection.client_credentials import read_key
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.certificates import NEEDED, make_certificate
-from dthreading.wire.grants import GRANT_BYTES_MAX, Grant, key_of
-from dthreading.wire.platforms import IS_POSIX
-from dthreading.wire.rights import CLIENT, OPERATOR
+from dthreading.wire.auth.certificates import NEEDED, make_certificate
+from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
+from dthreading.wire.auth.rights import CLIENT, OPERATOR
+from dthreading.wire.system.platforms import IS_POSIX
 
 __all__ = ["add_parser"]
 

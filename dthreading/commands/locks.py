@@ -11,7 +11,7 @@ from dthreading.commands.lookup import list_objects, similar_name
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say, who
 from dthreading.commands.questions import settings_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from dthreading.wire.listing import by_urgency, state_of
+from dthreading.wire.reports.listing import by_urgency, state_of
 
 __all__ = ["add_parser"]
 

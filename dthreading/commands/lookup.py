@@ -15,7 +15,7 @@ from dthreading.commands.questions import NoAnswer, ask_one, best_answer
 from dthreading.config import Settings
 from dthreading.projects import shown
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from dthreading.wire.module_names import readable
+from dthreading.wire.modules.module_names import readable
 
 __all__ = [
     "add_name", "add_projects", "described", "find_one", "list_objects", "place_of", "send_order", "signature",

@@ -10,7 +10,7 @@ from typing import Any
 from dthreading.commands.failures import Refused
 from dthreading.commands.printing import say
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.keys import default_secret_path, make_keys
+from dthreading.wire.auth.keys import default_secret_path, make_keys
 
 __all__ = ["add_parser"]
 

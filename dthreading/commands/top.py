@@ -20,7 +20,7 @@ from dthreading.commands.lookup import add_projects, described, place_of
 from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
 from dthreading.commands.questions import ask_one, replicas_with_overview, settings_of
 from dthreading.config import Settings
-from dthreading.wire.deadlocks import format_deadlock
+from dthreading.wire.reports.deadlocks import format_deadlock
 
 __all__ = ["add_parser"]
 

@@ -17,9 +17,9 @@ from dthreading.commands.lookup import add_name, described, find_one
 from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.questions import NoAnswer, ask_one, settings_of
 from dthreading.config import Settings
-from dthreading.wire.deadlocks import ShownDeadlock, format_deadlock
 from dthreading.wire.limits import PLACES_SHOWN
-from dthreading.wire.listing import chain_of, holders_of
+from dthreading.wire.reports.deadlocks import ShownDeadlock, format_deadlock
+from dthreading.wire.reports.listing import chain_of, holders_of
 
 __all__ = ["add_parser"]
 

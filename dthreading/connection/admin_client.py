@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from dthreading.connection import embedded, resolve
 from dthreading.connection.client_credentials import with_credentials
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed, NotAuthenticated, ProtocolError
-from dthreading.wire.auth import Binding, Connector, Relayed, refusal
+from dthreading.wire.auth.handshake import Binding, Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import (
     Answer,
     BoundChallenge,
@@ -26,15 +25,16 @@ from dthreading.wire.messages import (
     Role,
     Welcome,
 )
-from dthreading.wire.unix_sockets import connect, to_unix
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system.unix_sockets import connect, to_unix
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.config import Settings
     from dthreading.connection.resolve import Endpoint
-    from dthreading.wire.identity import Identity
-    from dthreading.wire.tls_channel import Channel
+    from dthreading.wire.auth.keys import Identity
+    from dthreading.wire.auth.tls_channel import Channel
 
 __all__ = ["FINAL", "ask_any", "ask_server", "meet", "with_connection"]
 
@@ -161,7 +161,7 @@ class _Connection:
 
     def _start_tls(self, identity: Identity | None, host: str) -> Channel:
         with loading():
-            from dthreading.wire import tls_channel  # noqa: PLC0415 - imports `ssl`, which is slow
+            from dthreading.wire.auth import tls_channel  # noqa: PLC0415 - imports `ssl`, which is slow
 
         channel = tls_channel.dial(identity, host)
         channel.decrypt(b"")

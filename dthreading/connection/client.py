@@ -33,8 +33,8 @@ from dthreading.session.endings import OnLost
 from dthreading.session.lease import State
 from dthreading.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
 from dthreading.wire.messages import Status
-from dthreading.wire.module_names import readable
-from dthreading.wire.platforms import IS_LINUX
+from dthreading.wire.modules.module_names import readable
+from dthreading.wire.system.platforms import IS_LINUX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

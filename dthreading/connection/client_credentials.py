@@ -9,15 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.notifier import logger
 from dthreading.errors import GroupUnreachable, NotAuthenticated
-from dthreading.wire.keys import default_secret_path, load_keys
+from dthreading.wire.auth.keys import default_secret_path, load_keys
 
 if TYPE_CHECKING:
     import os
 
     from dthreading.config import Settings
     from dthreading.connection.resolve import Endpoint
-    from dthreading.wire.identity import Identity
-    from dthreading.wire.keys import Key
+    from dthreading.wire.auth.keys import Identity, Key
 
 __all__ = ["read_key", "with_credentials"]
 
@@ -43,7 +42,7 @@ def with_credentials(settings: Settings, endpoint: Endpoint) -> tuple[Endpoint, 
 
 def _warn_of_expiry(text: str) -> None:
     """Warns that the grant expires soon, once a day at most."""
-    from dthreading.wire.grants import Grant  # noqa: PLC0415 - reading the grant has already imported it
+    from dthreading.wire.auth.grants import Grant  # noqa: PLC0415 - reading the grant has already imported it
 
     now_s = time.time()
     if notice := Grant.parse(text).notice(now_s):

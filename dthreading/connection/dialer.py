@@ -25,22 +25,22 @@ from dthreading.errors import (
 )
 from dthreading.session.core import ClientSession
 from dthreading.session.lease import State
-from dthreading.wire import dead_peers
 from dthreading.wire import messages as wire
-from dthreading.wire.auth import Relayed
+from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.group_ids import descends
-from dthreading.wire.lazy_import import loading
-from dthreading.wire.platforms import POLLIN, POLLOUT
-from dthreading.wire.processes import fresh_nonce
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system import dead_peers
+from dthreading.wire.system.platforms import POLLIN, POLLOUT
+from dthreading.wire.system.processes import fresh_nonce
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.discovery import Finder
     from dthreading.connection.resolve import Endpoint
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
 
 __all__ = ["Dialer"]
 

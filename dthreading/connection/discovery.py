@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from dthreading.config import Settings
     from dthreading.connection.resolve import Endpoint
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
     from dthreading.wire.messages import Welcome
 
 __all__ = ["Finder"]

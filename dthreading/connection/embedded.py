@@ -23,10 +23,10 @@ from io import open
 from typing import Final
 
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.lazy_import import loading
-from dthreading.wire.platforms import IS_LINUX
-from dthreading.wire.private_files import home_folder, make_folders
-from dthreading.wire.text import absolute
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system.platforms import IS_LINUX
+from dthreading.wire.system.private_files import home_folder, make_folders
+from dthreading.wire.system.text import absolute
 
 __all__ = ["check_place", "directory", "guard", "private_folder", "server_name"]
 

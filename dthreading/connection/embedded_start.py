@@ -25,7 +25,7 @@ import msgpack
 from dthreading.connection.embedded import directory, private_folder
 from dthreading.connection.os_calls import Descriptor, raised
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.lazy_import import loading
+from dthreading.wire.modules.lazy_import import loading
 
 __all__ = ["RETRY_S", "Starter"]
 

@@ -22,20 +22,20 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.connection.os_calls import Descriptor, raised
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.auth import UNIX, Binding, Connector, refusal
+from dthreading.wire.auth.handshake import UNIX, Binding, Connector, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
-from dthreading.wire.platforms import IS_POSIX, SO_COOKIE
-from dthreading.wire.unix_sockets import AF_UNIX, connect, to_unix
+from dthreading.wire.system.platforms import IS_POSIX, SO_COOKIE
+from dthreading.wire.system.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.resolve import Endpoint
     from dthreading.session.calls import PendingCall
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
 
 __all__ = ["LAST_WRITE_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]
 

@@ -18,7 +18,7 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from dthreading.wire.text import family_of, is_numeric, rows_of
+from dthreading.wire.system.text import family_of, is_numeric, rows_of
 
 __all__ = ["NameServers", "Service"]
 

@@ -15,7 +15,7 @@ from dthreading.connection import embedded
 from dthreading.connection.os_calls import Descriptor, raised
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.nonces import presence_of
-from dthreading.wire.processes import PRESENT, fresh_nonce, lock_file
+from dthreading.wire.system.processes import PRESENT, fresh_nonce, lock_file
 
 __all__ = ["present_nonce"]
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dthreading import config
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.auth import is_loopback
-from dthreading.wire.lazy_import import loading
-from dthreading.wire.text import family_of, is_numeric, rows_of
-from dthreading.wire.unix_sockets import AF_UNIX
+from dthreading.wire.auth.handshake import is_loopback
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system.text import family_of, is_numeric, rows_of
+from dthreading.wire.system.unix_sockets import AF_UNIX
 
 if TYPE_CHECKING:
     from dthreading.connection.name_servers import NameServers

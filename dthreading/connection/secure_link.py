@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING
 
 from dthreading.connection.link import STUCK_S, Link
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire import dead_peers, tls_channel
+from dthreading.wire.auth import tls_channel
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.limits import HANDSHAKE_FRAME_BYTES_MAX
+from dthreading.wire.system import dead_peers
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading.connection.resolve import Endpoint
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
     from dthreading.wire.messages import Message
 
 __all__ = ["SecureLink"]

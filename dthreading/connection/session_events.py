@@ -20,8 +20,8 @@ from dthreading.connection.os_calls import NEVER
 from dthreading.session.calls import PendingCall
 from dthreading.session.core import ClientSession
 from dthreading.session.lease import State
-from dthreading.wire.lazy_import import loading
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.modules.lazy_import import loading
 
 if TYPE_CHECKING:
     from collections.abc import Callable

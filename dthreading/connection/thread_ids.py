@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.messages import Stands, Where
-from dthreading.wire.module_names import readable
+from dthreading.wire.modules.module_names import readable
 
 if TYPE_CHECKING:
     from asyncio import Task

@@ -44,7 +44,7 @@ from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
 from dthreading.wire.classes.program import READY, Origin, Part, Program
 from dthreading.wire.classes.syntax_trees import Refusal, plain
-from dthreading.wire.module_names import module_name
+from dthreading.wire.modules.module_names import module_name
 
 __all__ = ["ForwardReference", "Packed", "pack", "plain_class"]
 

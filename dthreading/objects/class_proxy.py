@@ -24,7 +24,7 @@ from dthreading.primitives.proxy import Proxy
 from dthreading.session.calls import CALL, CALL_GUARDED, READ, Target
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import is_public, signature_of
-from dthreading.wire.module_names import find_module
+from dthreading.wire.modules.module_names import find_module
 
 if TYPE_CHECKING:
     from dthreading.primitives.lifetimes import Pin

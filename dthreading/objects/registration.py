@@ -15,7 +15,7 @@ from dthreading import config
 from dthreading.connection import admin_client, runtime
 from dthreading.errors import ClassMismatch, GroupUnreachable
 from dthreading.wire.classes.program import Origin
-from dthreading.wire.module_names import is_in_run, module_name
+from dthreading.wire.modules.module_names import is_in_run, module_name
 
 if TYPE_CHECKING:
     from dthreading.objects.class_info import ClassInfo

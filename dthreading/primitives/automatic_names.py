@@ -21,7 +21,7 @@ from dthreading.primitives.bytecode import (
 )
 from dthreading.primitives.complaints import NameWarning
 from dthreading.primitives.interpreter import CO_OPTIMIZED
-from dthreading.wire.module_names import module_name
+from dthreading.wire.modules.module_names import module_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable

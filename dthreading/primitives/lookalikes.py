@@ -18,8 +18,8 @@ from dthreading.connection.notifier import logger
 from dthreading.connection.os_calls import Descriptor, raised
 from dthreading.primitives import automatic_names, bytecode
 from dthreading.projects import place_of
-from dthreading.wire.dotted_names import attributes, dotted_name, is_own
-from dthreading.wire.lazy_import import loading
+from dthreading.wire.modules.dotted_names import attributes, dotted_name, is_own
+from dthreading.wire.modules.lazy_import import loading
 
 __all__ = ["Lookalike", "check", "in_table"]
 

@@ -26,11 +26,11 @@ from dthreading.kinds import KINDS, Family, kinds_of
 from dthreading.primitives.complaints import NameWarning, PrivateNameWarning, warned_sites
 from dthreading.primitives.interpreter import CO_OPTIMIZED
 from dthreading.projects import Place, place_of, program
-from dthreading.wire.lazy_import import loading
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.module_names import module_name, run_in
-from dthreading.wire.project_root import is_installed
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.modules.module_names import module_name, run_in
+from dthreading.wire.modules.project_root import is_installed
 
 __all__ = [
     "Name",

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What clients and replicas both know: messages, framing, the handshake, limits, and items as bytes."""
+"""What clients and replicas both know: messages, framing, limits, and items as bytes."""

@@ -10,7 +10,7 @@ import time
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.worries import Kind, worries_of
+from dthreading.wire.reports.worries import Kind, worries_of
 from replicas import __version__
 from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
 from replicas.daemon.garbage_collector import GarbageCollector

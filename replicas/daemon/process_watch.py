@@ -13,7 +13,7 @@ import os
 import select
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.processes import stack_of
+from dthreading.wire.system.processes import stack_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

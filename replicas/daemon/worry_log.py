@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from dthreading.wire.worries import Kind, Worry
+from dthreading.wire.reports.worries import Kind, Worry
 
 __all__ = ["WorryLog"]
 

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.certificates import NEEDED
-from dthreading.wire.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
-from dthreading.wire.text import rows_of
+from dthreading.wire.auth.certificates import NEEDED
+from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
+from dthreading.wire.system.text import rows_of
 from replicas.daemon.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions

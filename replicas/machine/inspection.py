@@ -12,9 +12,9 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import Any, Final
 
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.rights import Rights
 from replicas.machine.state import State
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Sequence
 from typing import Final
 
-from dthreading.wire.text import is_numeric
+from dthreading.wire.system.text import is_numeric
 from replicas.naming.view import Node
 
 __all__ = ["HostResolver"]

@@ -27,7 +27,7 @@ from dns.name import Name
 from dns.rdatatype import RdataType
 from dns.rrset import RRset
 
-from dthreading.wire.text import is_numeric
+from dthreading.wire.system.text import is_numeric
 from replicas.naming.view import View
 
 __all__ = ["TTL_S", "Zone", "zone_of"]

@@ -12,11 +12,11 @@ from collections.abc import Generator, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
-from dthreading.wire.deadlocks import ShownDeadlock, ShownWait, format_deadlock
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PLACES_SHOWN, PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Waits
 from dthreading.wire.nonces import is_marked
-from dthreading.wire.rights import Rights
+from dthreading.wire.reports.deadlocks import ShownDeadlock, ShownWait, format_deadlock
 from replicas.machine.core import Machine
 from replicas.machine.wait_graph import Graph, Node, blockers_of, parked
 from replicas.objects.base import Replicated

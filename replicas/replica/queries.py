@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
-from dthreading.wire.rights import Rights
 from replicas.machine.core import Machine
 from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import MACHINE_VERSION

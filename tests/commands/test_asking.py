@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.keys import make_keys
+from dthreading.wire.auth.keys import make_keys
 from dthreading.wire.messages import Call, Close, Reply, Status
 from tests.commands.typed import run
 from tests.server.cluster import Cluster

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.commands.cli import main
-from dthreading.wire.keys import load_keys, make_keys
+from dthreading.wire.auth.keys import load_keys, make_keys
 
 
 def test_a_grant_sent_to_a_file_can_be_used_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

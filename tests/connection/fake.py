@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.auth import UNIX, Acceptor, Binding
+from dthreading.wire.auth.handshake import UNIX, Acceptor, Binding
+from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Keys
 from dthreading.wire.messages import (
     Acknowledge,
     Alive,

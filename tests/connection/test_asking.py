@@ -16,10 +16,10 @@ from client_fake import SECRET
 from dthreading.config import Settings
 from dthreading.connection import admin_client
 from dthreading.errors import GroupUnreachable, ProtocolError
-from dthreading.wire.auth import Acceptor, Binding
+from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Keys
 from dthreading.wire.messages import Answer, MoveOn, Query, Welcome
 from tests.connection.stranger import Stranger
 

@@ -21,8 +21,8 @@ from dthreading.connection.discovery import Finder
 from dthreading.connection.name_servers import NameServers, Service
 from dthreading.connection.resolve import Endpoint
 from dthreading.errors import GroupUnreachable, NotAuthenticated
-from dthreading.wire.keys import Key
-from dthreading.wire.text import rows_of
+from dthreading.wire.auth.keys import Key
+from dthreading.wire.system.text import rows_of
 from tests.connection.name_server import name_server, records
 
 

@@ -49,7 +49,7 @@ def test_whatever_a_test_has_replaced_callers_hear_of_it_or_do_not_notice(run: A
 def test_the_files_that_a_test_makes_up_are_not_ours(run: Any) -> None:
     """`mock_open` answers whoever asks the builtin, also for /proc."""
     program = run(f"""{SETTINGS}
-        from dthreading.wire import processes
+        from dthreading.wire.system import processes
         with mock.patch("builtins.open", mock.mock_open(read_data="made up")):
             call(target(), "echo", (), READ)
             say(processes.find(os.getpid()).pid == os.getpid())

@@ -15,8 +15,8 @@ from typing import Any
 import psycopg
 import pytest
 
+from dthreading.wire.auth.keys import Key
 from dthreading.wire.group_ids import descends
-from dthreading.wire.keys import Key
 from replicas.daemon.database import saved_states, tables
 from replicas.daemon.database.tables import FORMAT, Tables
 from replicas.daemon.exits import FatalError

@@ -9,8 +9,8 @@ import ssl
 import sys
 import tempfile
 
-from dthreading.wire.certificates import make_certificate
-from dthreading.wire.tls_channel import client_context
+from dthreading.wire.auth.certificates import make_certificate
+from dthreading.wire.auth.tls_channel import client_context
 
 
 def main(target: str) -> None:

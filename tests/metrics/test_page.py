@@ -8,7 +8,7 @@ import re
 
 import yaml
 
-from dthreading.wire import worries
+from dthreading.wire.reports import worries
 from replicas.daemon.metrics.table import METRICS, PREFIX, Kind
 from tests.metrics.promql import selectors
 from tests.server.cluster import ROOT

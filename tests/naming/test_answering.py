@@ -14,7 +14,7 @@ import dns.rcode
 import pytest
 from dns.message import Message
 
-from dthreading.wire.text import is_numeric
+from dthreading.wire.system.text import is_numeric
 from replicas.naming.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
 from replicas.naming.view import Node, View
 from replicas.naming.zone import zone_of

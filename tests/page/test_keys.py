@@ -7,8 +7,8 @@ import base64
 
 import pytest
 
-from dthreading.wire.grants import Grant, moment_of
-from dthreading.wire.keys import Keys
+from dthreading.wire.auth.grants import Grant, moment_of
+from dthreading.wire.auth.keys import Keys
 from replicas.daemon.page.page_keys import GOOD_S, TICKET_S, TICKETS_MAX, PageKeys
 from replicas.daemon.sockets.credentials import Credentials
 

@@ -11,7 +11,7 @@ import pytest
 from dthreading import test_runs
 from dthreading.projects import Place, place_of
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.project_root import is_installed, project_of
+from dthreading.wire.modules.project_root import is_installed, project_of
 
 
 @pytest.fixture

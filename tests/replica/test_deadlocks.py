@@ -9,9 +9,9 @@ import pytest
 
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.nonces import marked
-from dthreading.wire.rights import Rights
-from dthreading.wire.worries import Kind, worries_of
+from dthreading.wire.reports.worries import Kind, worries_of
 from replicas.machine import wait_graph
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.replica import deadlock_detector

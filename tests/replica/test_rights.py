@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire import messages as wire
-from dthreading.wire.rights import Rights
+from dthreading.wire.auth.rights import Rights
 from replicas.replica import core
 from tests.replica.harness import TTL_MS, Group
 

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.replicas import READY_S, Replica, Site
-from dthreading.wire.keys import load_keys
+from dthreading.wire.auth.keys import load_keys
 from dthreading.wire.messages import Role
 from tests.server.raw import Raw
 

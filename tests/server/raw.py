@@ -8,10 +8,10 @@ import socket
 from pathlib import Path
 from typing import Self
 
-from dthreading.wire.auth import UNIX, Binding, Connector
+from dthreading.wire.auth.handshake import UNIX, Binding, Connector
+from dthreading.wire.auth.keys import Key, load_keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Key, load_keys
 from dthreading.wire.messages import (
     Answer,
     Attach,

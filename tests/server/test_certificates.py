@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.rights import Rights
+from dthreading.wire.auth.rights import Rights
 from replicas.daemon.sockets.ca_certificates import NamesFile
 from tests.server.authority import Authority
 from tests.server.cluster import ROOT, Cluster

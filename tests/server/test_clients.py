@@ -14,10 +14,10 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError, from_wire
 from dthreading.wire import limits
-from dthreading.wire.auth import Binding, Connector
+from dthreading.wire.auth.handshake import Binding, Connector
+from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Key, Keys
 from dthreading.wire.messages import (
     Alive,
     Answer,

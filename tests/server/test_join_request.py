@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
-from dthreading.wire.keys import Keys
 from dthreading.wire.messages import Answer, Welcome
 from replicas.daemon.loop import Loop
 from replicas.daemon.settings import options as options_module

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from dthreading.wire.keys import Keys
+from dthreading.wire.auth.keys import Keys
 from dthreading.wire.messages import Welcome
 from replicas.daemon.log_output import LogLimiter
 from replicas.daemon.loop import Loop

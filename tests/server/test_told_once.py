@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dthreading.wire.worries import worries_of
+from dthreading.wire.reports.worries import worries_of
 from replicas.daemon.worry_log import WorryLog
 
 MEMBERS = ("one:1", "two:1", "three:1")

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
+from dthreading.wire.auth.keys import Keys
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Keys
 from dthreading.wire.limits import FRAME_BYTES_MAX
 from dthreading.wire.messages import Query, Welcome
-from dthreading.wire.rights import Rights
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials

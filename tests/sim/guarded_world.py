@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from dthreading.connection import dialer
-from dthreading.wire.keys import Keys
+from dthreading.wire.auth.keys import Keys
 from replicas.daemon.sockets import clients, revocation
 from tests.sim.checkers.rights import SERVED_ON_US, GuardedWatch, Rightful
 from tests.sim.guard import GUESTS, Clock, GuardedProgram

@@ -17,8 +17,8 @@ from dthreading.connection.link import Link
 from dthreading.errors import DThreadingError, NotAllowed, NotAuthenticated
 from dthreading.session import calls
 from dthreading.session.core import ClientSession
-from dthreading.wire.auth import Binding, Connector, refusal
-from dthreading.wire.keys import Key
+from dthreading.wire.auth.handshake import Binding, Connector, refusal
+from dthreading.wire.auth.keys import Key
 from dthreading.wire.messages import BoundChallenge, Lifetime, Message, Proof, Rejected, Role
 from tests.sim.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.sim.dialing import Line, SimulatedLink

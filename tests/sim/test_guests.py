@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.auth import Binding, Connector
+from dthreading.wire.auth.grants import Grant, key_of
+from dthreading.wire.auth.handshake import Binding, Connector
+from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.grants import Grant, key_of
-from dthreading.wire.keys import Key, Keys
 from dthreading.wire.messages import BoundChallenge, Claim, Hello, Message, Proof, Role, Welcome
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer

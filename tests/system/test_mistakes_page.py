@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.certificates import make_certificate
-from dthreading.wire.grants import key_of
-from dthreading.wire.keys import load_keys
+from dthreading.wire.auth.certificates import make_certificate
+from dthreading.wire.auth.grants import key_of
+from dthreading.wire.auth.keys import load_keys
 from tests.addresses import reserved
 from tests.commands.typed import run
 from tests.server.cluster import ROOT, Cluster

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.private_files import chown_to_folder_owner, make_folders
+from dthreading.wire.system.private_files import chown_to_folder_owner, make_folders
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 

@@ -18,7 +18,7 @@ import pytest
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Machines, hosts
-from dthreading.wire.processes import find
+from dthreading.wire.system.processes import find
 from tests.system.programs import until
 from tests.testing.runs import need_machines, run
 

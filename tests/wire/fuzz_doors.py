@@ -15,9 +15,9 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.auth import Binding, Connector
+from dthreading.wire.auth.handshake import Binding, Connector
+from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Key, Keys
 from replicas.daemon.sockets.clients import HANDSHAKE_S, Clients
 from replicas.daemon.sockets.connections import READ_BYTES
 from replicas.daemon.sockets.credentials import Credentials

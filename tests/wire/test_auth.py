@@ -9,8 +9,17 @@ import hmac
 import pytest
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.auth import ENCRYPT, UNIX, UNIX_OF_OTHER_USER, Acceptor, Binding, Connector, Relayed, refusal
-from dthreading.wire.keys import Key, Keys
+from dthreading.wire.auth.handshake import (
+    ENCRYPT,
+    UNIX,
+    UNIX_OF_OTHER_USER,
+    Acceptor,
+    Binding,
+    Connector,
+    Relayed,
+    refusal,
+)
+from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.messages import BoundChallenge, Challenge, Hello, Proof, Rejected, Role
 
 A, B = b"a" * 16, b"b" * 16

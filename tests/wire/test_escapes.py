@@ -62,7 +62,7 @@ def test_a_client_s_frame_is_refused_above_that(monkeypatch: pytest.MonkeyPatch)
 
 def _accepted(role: wire.Role, monkeypatch: pytest.MonkeyPatch) -> Any:
     """An accepted connection whose handshake is done; what it says goes nowhere."""
-    from dthreading.wire.auth import UNIX, Connector
+    from dthreading.wire.auth.handshake import UNIX, Connector
     from replicas.daemon.sockets.credentials import Credentials
 
     monkeypatch.setattr(clients._Accepted, "send", lambda self, body: said.append(codec.decode(body)))

@@ -8,11 +8,11 @@ import datetime as dt
 import pytest
 
 from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
-from dthreading.wire.auth import Acceptor, Binding, Connector, refusal
-from dthreading.wire.grants import Grant, key_of
-from dthreading.wire.keys import Key, Keys, read_keys
+from dthreading.wire.auth.grants import Grant, key_of
+from dthreading.wire.auth.handshake import Acceptor, Binding, Connector, refusal
+from dthreading.wire.auth.keys import Key, Keys, read_keys
+from dthreading.wire.auth.rights import Rights, covers
 from dthreading.wire.messages import BoundChallenge, Proof, Rejected, Role
-from dthreading.wire.rights import Rights, covers
 
 SECRET, OTHER = b"s" * 32, b"o" * 32
 GROUP = Key.of(SECRET).group

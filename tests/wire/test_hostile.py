@@ -15,8 +15,8 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import codec, limits, messages
-from dthreading.wire.auth import UNIX, Acceptor
-from dthreading.wire.keys import Keys
+from dthreading.wire.auth.handshake import UNIX, Acceptor
+from dthreading.wire.auth.keys import Keys
 from tests.tracing import traced
 
 HUGE = msgpack.ExtType(1, b"\x7f" * 1900)

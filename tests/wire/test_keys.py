@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.keys import SECRETS_MAX, Keys, load_keys, make_keys, read_keys
+from dthreading.wire.auth.keys import SECRETS_MAX, Keys, load_keys, make_keys, read_keys
 
 SECRET, OTHER = bytes(range(32)), bytes(range(32, 64))
 

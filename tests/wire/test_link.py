@@ -14,10 +14,10 @@ from dthreading.connection.link import Link
 from dthreading.connection.resolve import Endpoint
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import messages as wire
-from dthreading.wire.auth import Acceptor, Binding
+from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.keys import Key, Keys
 
 SECRET = b"s" * 32
 WELCOME = wire.Welcome("group", 1, "", ())

@@ -30,7 +30,7 @@ from dthreading.testing import NotHere
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.groups.replicas import READY_S, GroupSettings, Loopback, Replica, Site, replica_environment
 from dthreading.testing.slow_disk import set_delay
-from dthreading.wire.keys import make_keys
+from dthreading.wire.auth.keys import make_keys
 
 __all__ = ["Group", "Replica", "ask_each", "until"]
 

@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.pipes import close_pipes
-from dthreading.wire.project_root import is_installed
+from dthreading.wire.modules.project_root import is_installed
 
 __all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "replica_environment"]
 

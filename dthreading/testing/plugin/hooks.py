@@ -25,8 +25,8 @@ from dthreading.testing.plugin.remote import GroupServer, RemoteGroup
 from dthreading.testing.plugin.reports import SKIPPED, Tally
 from dthreading.testing.plugin.tests import Tests
 from dthreading.testing.relay import Relay
-from dthreading.wire.module_names import of_run
-from dthreading.wire.processes import find
+from dthreading.wire.modules.module_names import of_run
+from dthreading.wire.system.processes import find
 
 __all__ = ["begin", "configure"]
 

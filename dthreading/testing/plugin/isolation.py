@@ -36,7 +36,7 @@ from dthreading.session.calls import CHANGE, RELEASE, Target
 from dthreading.testing.groups import ask_each
 from dthreading.testing.plugin.imports import Imports
 from dthreading.testing.plugin.wait_timeouts import Waits
-from dthreading.wire.processes import find
+from dthreading.wire.system.processes import find
 
 __all__ = ["Isolation"]
 

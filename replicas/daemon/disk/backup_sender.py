@@ -18,8 +18,8 @@ from replicas.machine.snapshot import without_secrets
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from dthreading.wire.auth.rights import Rights
     from dthreading.wire.messages import ToClient
-    from dthreading.wire.rights import Rights
     from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
     from replicas.replica.core import Replica
     from replicas.storage import MemoryStorage, Storage

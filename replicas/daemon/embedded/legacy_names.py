@@ -11,8 +11,8 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.module_names import run_in
-from dthreading.wire.project_root import PROJECT_FILES, is_installed, project_of
+from dthreading.wire.modules.module_names import run_in
+from dthreading.wire.modules.project_root import PROJECT_FILES, is_installed, project_of
 from replicas.daemon.log_output import log
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.module_names import run_in
-from dthreading.wire.processes import find, is_alive
+from dthreading.wire.modules.module_names import run_in
+from dthreading.wire.system.processes import find, is_alive
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

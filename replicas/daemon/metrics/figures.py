@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.worries import Kind, worries_of
+from dthreading.wire.reports.worries import Kind, worries_of
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.distribution import version
 from replicas.daemon.metrics.timing import Durations

@@ -10,11 +10,11 @@ import hashlib
 import ssl
 from typing import TYPE_CHECKING
 
-from dthreading.wire.certificates import BEGINS, ENDS
+from dthreading.wire.auth.certificates import BEGINS, ENDS
 from replicas.daemon.memory_files import as_file
 
 if TYPE_CHECKING:
-    from dthreading.wire.identity import Certificates
+    from dthreading.wire.auth.keys import Certificates
 
 __all__ = ["Certificate"]
 

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
-from dthreading.wire.grants import moment_of
+from dthreading.wire.auth.grants import moment_of
 
 if TYPE_CHECKING:
-    from dthreading.wire.grants import Grant
-    from dthreading.wire.keys import Key
+    from dthreading.wire.auth.grants import Grant
+    from dthreading.wire.auth.keys import Key
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["PageKeys"]

@@ -9,7 +9,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.certificates import NEEDED
+from dthreading.wire.auth.certificates import NEEDED
 from dthreading.wire.messages import Answer, Query
 from replicas.daemon.log_output import log
 from replicas.daemon.page.overview import Overview, View

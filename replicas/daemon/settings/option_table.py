@@ -12,8 +12,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from dthreading.wire.completion import add_completion
-from dthreading.wire.text import text_of
+from dthreading.wire.system.completion import add_completion
+from dthreading.wire.system.text import text_of
 from replicas import __version__
 from replicas.daemon.exits import EXIT_CODES_HELP
 from replicas.daemon.settings.address import BadOptions

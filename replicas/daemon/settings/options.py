@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire import limits
-from dthreading.wire.identity import Certificates
+from dthreading.wire.auth.keys import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
-from dthreading.wire.auth import Connector, Relayed, refusal
+from dthreading.wire.auth.handshake import Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
 from replicas.daemon.settings.address import Address
@@ -21,7 +21,7 @@ from replicas.daemon.sockets.streams import Stream
 from replicas.daemon.sockets.tls_streams import binding, dial
 
 if TYPE_CHECKING:
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
     from replicas.daemon.loop import Loop
 
 __all__ = ["AdminConnection", "MemberClient"]

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth import Binding
-from dthreading.wire.rights import ROLES, Rights, covers
-from dthreading.wire.text import text_of
+from dthreading.wire.auth.handshake import Binding
+from dthreading.wire.auth.rights import ROLES, Rights, covers
+from dthreading.wire.system.text import text_of
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from dthreading.wire.identity import Certificates
+    from dthreading.wire.auth.keys import Certificates
 
 __all__ = ["CertificateFiles", "NamesFile"]
 
@@ -84,7 +84,7 @@ class CertificateFiles:
     def __init__(
         self, certificates: Certificates, names: Path, choose: Callable[[str | None], ssl.SSLContext | None]
     ) -> None:
-        from dthreading.wire.tls_channel import certified_context  # noqa: PLC0415 - `ssl` takes long
+        from dthreading.wire.auth.tls_channel import certified_context  # noqa: PLC0415 - `ssl` takes long
 
         try:
             text = text_of(names.read_bytes())

@@ -15,8 +15,9 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import ProtocolError
-from dthreading.wire import dead_peers, limits
-from dthreading.wire.auth import Acceptor
+from dthreading.wire import limits
+from dthreading.wire.auth.handshake import Acceptor
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.codec import check_ints_of_caller, decode, encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import (
@@ -38,7 +39,7 @@ from dthreading.wire.messages import (
     Welcome,
     Where,
 )
-from dthreading.wire.rights import Rights
+from dthreading.wire.system import dead_peers
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.tls_streams import Incoming, binding
 from replicas.daemon.stack_requests import StackRequests
@@ -46,8 +47,8 @@ from replicas.daemon.stack_requests import StackRequests
 if TYPE_CHECKING:
     from asyncio import BufferedProtocol
 
-    from dthreading.wire.grants import Grant
-    from dthreading.wire.keys import Key
+    from dthreading.wire.auth.grants import Grant
+    from dthreading.wire.auth.keys import Key
     from replicas.daemon.log_output import LogLimiter
     from replicas.daemon.sockets.credentials import Credentials
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth import Binding
-from dthreading.wire.certificates import NEEDED, make_certificate
-from dthreading.wire.keys import Keys, default_secret_path, load_keys, make_keys
+from dthreading.wire.auth.certificates import NEEDED, make_certificate
+from dthreading.wire.auth.handshake import Binding
+from dthreading.wire.auth.keys import Keys, default_secret_path, load_keys, make_keys
 from replicas.daemon.log_output import log
 from replicas.daemon.memory_files import as_file
 from replicas.daemon.settings.address import Address, BadOptions
@@ -22,10 +22,9 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from dthreading.wire.identity import Certificates, Identity
-    from dthreading.wire.keys import Key
-    from dthreading.wire.rights import Rights
-    from dthreading.wire.tls_channel import Channel
+    from dthreading.wire.auth.keys import Certificates, Identity, Key
+    from dthreading.wire.auth.rights import Rights
+    from dthreading.wire.auth.tls_channel import Channel
     from replicas.daemon.settings.options import Options
 
 __all__ = ["Credentials", "Unencrypted", "credentials"]
@@ -122,7 +121,7 @@ class Credentials:
             Unencrypted: TLS is not available.
 
         """
-        from dthreading.wire.tls_channel import Channel  # noqa: PLC0415 - `ssl` is slow to import
+        from dthreading.wire.auth.tls_channel import Channel  # noqa: PLC0415 - `ssl` is slow to import
 
         self.prepare()
         if self._issued is not None:
@@ -176,7 +175,7 @@ def _stamp(path: Path) -> tuple[int, int, int] | None:
 
 
 def _context_for(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
-    from dthreading.wire.tls_channel import server_context  # noqa: PLC0415 - as above
+    from dthreading.wire.auth.tls_channel import server_context  # noqa: PLC0415 - as above
 
     certificate, pem = make_certificate(key.secret, key.group)
     with as_file(pem) as path:  # `ssl` loads keys only from files

@@ -15,8 +15,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.private_files import make_folders
-from dthreading.wire.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
+from dthreading.wire.system.private_files import make_folders
+from dthreading.wire.system.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.streams import Server

@@ -20,11 +20,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire import dead_peers, limits
-from dthreading.wire.auth import ENCRYPT, Connector, Relayed
+from dthreading.wire import limits
+from dthreading.wire.auth.handshake import ENCRYPT, Connector, Relayed
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
+from dthreading.wire.system import dead_peers
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -38,7 +39,7 @@ from replicas.replica.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, Peer
 from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
-    from dthreading.wire.identity import Identity
+    from dthreading.wire.auth.keys import Identity
     from replicas.daemon.log_output import LogLimiter
     from replicas.daemon.loop import Loop
     from replicas.daemon.sockets.credentials import Credentials

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.worries import ENDS_SOON_S
+from dthreading.wire.reports.worries import ENDS_SOON_S
 from replicas.daemon.log_output import log
 
 if TYPE_CHECKING:

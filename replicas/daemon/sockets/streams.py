@@ -14,7 +14,7 @@ import socket
 from asyncio import BufferedProtocol
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from dthreading.wire.unix_sockets import bindable_path
+from dthreading.wire.system.unix_sockets import bindable_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,15 +10,15 @@ import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.auth import UNIX, Binding
-from dthreading.wire.identity import Certificates
+from dthreading.wire.auth.handshake import UNIX, Binding
+from dthreading.wire.auth.keys import Certificates
 from replicas.daemon.sockets.connections import READ_BYTES, Connection, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials, Unencrypted
 from replicas.daemon.sockets.streams import connect
 
 if TYPE_CHECKING:
-    from dthreading.wire.identity import Identity
-    from dthreading.wire.tls_channel import Channel
+    from dthreading.wire.auth.keys import Identity
+    from dthreading.wire.auth.tls_channel import Channel
     from replicas.daemon.loop import Loop
     from replicas.daemon.settings.address import Address
 
@@ -49,7 +49,7 @@ async def dial(
     """
 
     def new_channel() -> Channel:
-        from dthreading.wire import tls_channel  # noqa: PLC0415 - `ssl` is slow to import, and loopback needs none
+        from dthreading.wire.auth import tls_channel  # noqa: PLC0415 - `ssl` is slow to import, and loopback needs none
 
         return tls_channel.dial(identity, address.host)
 

@@ -16,9 +16,9 @@ import itertools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
-from dthreading.wire.auth import Relayed
+from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.messages import Welcome
-from dthreading.wire.worries import UNKNOWN_ID
+from dthreading.wire.reports.worries import UNKNOWN_ID
 from replicas.daemon.exits import ExitCode
 from replicas.daemon.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions

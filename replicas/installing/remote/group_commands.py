@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.keys import load_keys, make_keys
+from dthreading.wire.auth.keys import load_keys, make_keys
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import GROUP_SIZES
 from replicas.installing.remote import bundle

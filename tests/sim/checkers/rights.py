@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire import messages
-from dthreading.wire.grants import Grant, key_of
-from dthreading.wire.keys import Key, Keys
+from dthreading.wire.auth.grants import Grant, key_of
+from dthreading.wire.auth.keys import Key, Keys
 from tests.sim.checkers.watch import Watch
 from tests.sim.guests import EPOCH_S, Guest, certificate_of, until
 

@@ -26,9 +26,8 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError, from_wire
-from dthreading.wire.identity import Identity
-from dthreading.wire.keys import Key, Keys
-from dthreading.wire.lazy_import import loading
+from dthreading.wire.auth.keys import Identity, Key, Keys
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import (
     PROTOCOL_MAGIC,
     PROTOCOL_VERSION,
@@ -40,10 +39,10 @@ from dthreading.wire.messages import (
     Rejected,
     Role,
 )
-from dthreading.wire.rights import Rights
+from dthreading.wire.modules.lazy_import import loading
 
 if TYPE_CHECKING:
-    from dthreading.wire.grants import Grant
+    from dthreading.wire.auth.grants import Grant
 
 __all__ = [
     "ENCRYPT",
@@ -163,7 +162,7 @@ class Connector:
         if self._key is None or not self._key.grant:
             return hello
         with loading():
-            from dthreading.wire.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
+            from dthreading.wire.auth.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
 
         if Grant.parse(self._key.grant).certificate != binding.text.removeprefix("tls "):
             raise NotAuthenticated(
@@ -326,7 +325,7 @@ class Acceptor:
     def _challenge_granted(self, claim: Claim, keys: Keys) -> BoundChallenge | Rejected:
         if not self._binding.encrypted:
             return Rejected(ENCRYPT, "who has a grant encrypts")
-        from dthreading.wire.grants import Grant, key_of  # noqa: PLC0415 - as above
+        from dthreading.wire.auth.grants import Grant, key_of  # noqa: PLC0415 - as above
 
         self.grant = grant = Grant.parse(claim.grant)
         derived = [(key_of(claim.grant, key.secret), key) for key in keys.all if key.group == grant.group]

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from enum import StrEnum, auto
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.deadlocks import format_deadlock
 from dthreading.wire.group_ids import descends
+from dthreading.wire.reports.deadlocks import format_deadlock
 
 __all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
 

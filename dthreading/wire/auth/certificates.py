@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The certificate that all replicas of a group show, derived from its secret: nothing has to be issued or renewed.
 
-It proves nothing by itself: the handshake inside the connection does, and is bound to it (see `auth`). Making it needs
-the package `cryptography`; connecting does not.
+It proves nothing by itself: the handshake inside the connection does, and is bound to it (see `handshake`). Making it
+needs the package `cryptography`; connecting does not.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The secret file that clients and replicas share: its format, its permissions, and how it is made.
+"""Credentials, and the secret file that clients and replicas share: its format, its permissions, and how it is made.
 
 One line is the group's secret in hexadecimal. A second may stand below it while the secret is rotated: a connector uses
 the first, and a replica accepts all. Clients may have a grant instead (see `grants`). In a replica's file, a line
@@ -13,18 +13,18 @@ import hashlib
 import os
 import stat
 from io import open
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.lazy_import import loading
-from dthreading.wire.platforms import IS_POSIX
-from dthreading.wire.private_files import chown_to_folder_owner, home_folder, make_folders
-from dthreading.wire.text import text_of
+from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.system.platforms import IS_POSIX
+from dthreading.wire.system.private_files import chown_to_folder_owner, home_folder, make_folders
+from dthreading.wire.system.text import text_of
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Key", "Keys", "default_secret_path", "load_keys", "make_keys", "read_keys"]
+__all__ = ["Certificates", "Identity", "Key", "Keys", "default_secret_path", "load_keys", "make_keys", "read_keys"]
 
 SECRET_BYTES: Final = 32
 """256 random bits; written as hexadecimal in the file."""
@@ -72,6 +72,20 @@ class Keys(NamedTuple):
     def joined(self) -> bytes:
         """What version 0.1.0 takes for the secret when it reads the same file."""
         return b"".join(key.secret for key in self.all)
+
+
+class Certificates(NamedTuple):
+    """PEM files that an authority has issued. They are read for each connection, so a renewal needs no restart."""
+
+    certificate: str
+    key: str = ""
+    """The private key's file; "": the key is in the certificate's file."""
+    authority: str = ""
+    """The file of trusted authorities; "": those that the system trusts."""
+
+
+Identity: TypeAlias = Key | Certificates
+"""The credentials of a connector."""
 
 
 def default_secret_path() -> str:
@@ -149,7 +163,7 @@ def _key(line: str, where: str) -> Key:
     if not granted:
         return Key.of(secret)
     with loading():
-        from dthreading.wire.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
+        from dthreading.wire.auth.grants import Grant  # noqa: PLC0415 - imports datetime, which few programs need
 
     try:
         return Key(secret, Grant.parse(text).group, text)

@@ -2,7 +2,7 @@
 """One end of a TLS connection, without I/O: the owner of the socket carries the encrypted bytes.
 
 The only module that imports `ssl`, which takes longer than all else that a client needs; so it is imported for the
-first encrypted connection. `auth` decides what a certificate proves.
+first encrypted connection. `handshake` decides what a certificate proves.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from functools import cache
 from typing import Any, Final, TypeAlias
 
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.auth import Binding
-from dthreading.wire.identity import Certificates, Identity
+from dthreading.wire.auth.handshake import Binding
+from dthreading.wire.auth.keys import Certificates, Identity
 
 __all__ = ["Channel", "certified_context", "client_context", "dial", "server_context"]
 

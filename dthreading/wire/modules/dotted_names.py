@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading.wire.module_names import MAINS, find_module, module_name
-from dthreading.wire.project_root import is_installed
+from dthreading.wire.modules.module_names import MAINS, find_module, module_name
+from dthreading.wire.modules.project_root import is_installed
 
 __all__ = ["attributes", "dotted_name", "is_own"]
 

@@ -7,7 +7,7 @@ import os
 import sys
 from typing import NamedTuple
 
-from dthreading.wire.module_names import module_name, readable
+from dthreading.wire.modules.module_names import module_name, readable
 
 __all__ = ["MainModule", "find_loaded", "is_own_program"]
 
