@@ -135,7 +135,7 @@ class Queue(Taking, Generic[T]):
 
         """
         if block and timeout is not None and timeout < 0:
-            _, maxsize, _, is_shutdown = self._state()
+            _, maxsize, _, is_shutdown = self._proxy_status()
             if is_shutdown:
                 raise ShutDown
             if maxsize > 0:
@@ -158,7 +158,7 @@ class Queue(Taking, Generic[T]):
 
         """
         if block and timeout is not None and timeout < 0:
-            size, _, _, is_shutdown = self._state()
+            size, _, _, is_shutdown = self._proxy_status()
             if is_shutdown and not size:
                 raise ShutDown
             raise ValueError("'timeout' must be a non-negative number")
@@ -196,7 +196,7 @@ class Queue(Taking, Generic[T]):
             arguments = (token, taken_in) if taken_in else (token,)
             # For an item that was taken here the call cannot be one too many, so there is no need to wait.
             if not taken_in or not runtime.client().tell(self._proxy_target, "task_done", arguments, CHANGE, taken_in):
-                self._ask("task_done", arguments, CHANGE)
+                self._proxy_call("task_done", arguments, CHANGE)
             parts.popleft()
 
     def join(self) -> None:
@@ -206,23 +206,23 @@ class Queue(Taking, Generic[T]):
             TasksLost: a process ended with items that it had fetched and not marked as done.
 
         """
-        self._ask("join", (runtime.thread_token(),), JOIN)
+        self._proxy_call("join", (runtime.thread_token(),), JOIN)
 
     @property
     def unfinished_tasks(self) -> int:
         """How many items were put and not marked as done."""
-        return int(self._state()[2])
+        return int(self._proxy_status()[2])
 
     # --- size
 
     @property
     def maxsize(self) -> int:
         """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
-        return int(self._state()[1])
+        return int(self._proxy_status()[1])
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:
-        self._ask("set_maxsize", (as_maxsize(value),), CHANGE)
+        self._proxy_call("set_maxsize", (as_maxsize(value),), CHANGE)
 
     def qsize(self) -> int:
         """The number of items at this moment."""
@@ -234,19 +234,19 @@ class Queue(Taking, Generic[T]):
 
     def full(self) -> bool:
         """Whether it has `maxsize` items or more at this moment."""
-        size, maxsize, _, _ = self._state()
+        size, maxsize, _, _ = self._proxy_status()
         return bool(0 < maxsize <= size)
 
     # --- the end
 
     def shutdown(self, immediate: bool = False) -> None:
         """Refuse further puts from all processes, and gets once it is empty. `immediate` also drops the items."""
-        self._ask("shutdown", (bool(immediate),), CHANGE)
+        self._proxy_call("shutdown", (bool(immediate),), CHANGE)
 
     @property
     def is_shutdown(self) -> bool:
         """Whether it was shut down."""
-        return bool(self._state()[3])
+        return bool(self._proxy_status()[3])
 
     # --- what subclasses may override
 
@@ -254,11 +254,11 @@ class Queue(Taking, Generic[T]):
         """Called once, as in the standard library; the storage is on the servers."""
 
     def _qsize(self) -> int:
-        return int(self._ask("qsize", (), READ).value)
+        return int(self._proxy_call("qsize", (), READ).value)
 
     def _put(self, item: T) -> None:
         seconds = self._current_call().seconds
-        body, priority = encode_item(item, self._serializer), self._priority(item)
+        body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
         _items.put(self, body, priority, PUT_NOWAIT if seconds == 0 else PUT, seconds or None)
 
     def _get(self) -> T:
@@ -275,15 +275,15 @@ class Queue(Taking, Generic[T]):
         call = _current.call
         return call if call is not None and call.queue is self else _Call(self, seconds=None, reached=[])
 
-    def _priority(self, item: T) -> Priority | None:  # noqa: ARG002 - used by PriorityQueue
+    def _proxy_priority(self, item: T) -> Priority | None:  # noqa: ARG002 - used by PriorityQueue
         return None
 
-    def _state(self) -> tuple[int, int, int, bool]:
-        state: tuple[int, int, int, bool] = self._ask("state", (), READ).value
+    def _proxy_status(self) -> tuple[int, int, int, bool]:
+        state: tuple[int, int, int, bool] = self._proxy_call("state", (), READ).value
         return state
 
     def __repr__(self) -> str:
-        size = self._peek("qsize")
+        size = self._proxy_peek("qsize")
         shown = "unknown" if size is None else f"size={size}"
         return self._proxy_repr(shown)
 
@@ -334,7 +334,7 @@ class PriorityQueue(Queue[T]):
         super().__init__(maxsize, name=name, redeliver=redeliver, serializer=serializer)
         self._key = key
 
-    def _priority(self, item: T) -> Priority | None:
+    def _proxy_priority(self, item: T) -> Priority | None:
         return priority_of(item if self._key is None else self._key(item))
 
 
@@ -344,7 +344,7 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
     _local_kind = SmallestFirst
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        priority = self._priority(item)
+        priority = self._proxy_priority(item)
         try:
             self._local.put((priority, item), block, timeout)
             return
@@ -373,7 +373,7 @@ class SimpleQueue(Proxy, Generic[T]):
 
     """
 
-    __slots__ = ("__dict__", "_outbox")  # not in `__dict__`, which is pickled
+    __slots__ = ("__dict__", "_proxy_outbox")  # not in `__dict__`, which is pickled
     _proxy_kind: ClassVar = "SimpleQueue"
     _proxy_probe = ("qsize", ())
 
@@ -381,17 +381,17 @@ class SimpleQueue(Proxy, Generic[T]):
     def __init__(self, *, name: str | None = None, serializer: Serializer | None = None) -> None:
         self._proxy_init(name)
         self._serializer = serializer
-        self._outbox = _Outbox()
+        self._proxy_outbox = _Outbox()
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
         """Put an item in. It never blocks; `block` and `timeout` exist for compatibility with Queue."""
         # The first statement makes no object that the garbage collector counts, so no finalizer comes before it.
-        self._outbox.items.append(item)
-        if not self._outbox.sending:
+        self._proxy_outbox.items.append(item)
+        if not self._proxy_outbox.sending:
             self._send_all()
 
     def _send_all(self) -> None:
-        outbox = self._outbox
+        outbox = self._proxy_outbox
         first = True
         outbox.sending = True
         failure: BaseException | None = None
@@ -428,7 +428,7 @@ class SimpleQueue(Proxy, Generic[T]):
 
     def qsize(self) -> int:
         """The number of items at this moment."""
-        return int(self._ask("qsize", (), READ).value)
+        return int(self._proxy_call("qsize", (), READ).value)
 
     def empty(self) -> bool:
         """Whether it has no items at this moment."""
@@ -436,10 +436,10 @@ class SimpleQueue(Proxy, Generic[T]):
 
     def _proxy_revived(self, state: dict[str, Any]) -> None:
         super()._proxy_revived(state)
-        self._outbox = _Outbox()
+        self._proxy_outbox = _Outbox()
 
     def __repr__(self) -> str:
-        size = self._peek("qsize")
+        size = self._proxy_peek("qsize")
         shown = "unknown" if size is None else f"size={size}"
         return self._proxy_repr(shown)
 

@@ -83,27 +83,27 @@ class Shared:
         return str(self._proxy.name)
 
     @property
-    def _target(self) -> Target:
+    def _shared_target(self) -> Target:
         if not self._proxy._proxy_settled:
             self._proxy._proxy_settle()
         target: Target = self._proxy._proxy_target
         return target
 
     @property
-    def _grants(self) -> Grants:
-        target, known = self._target, self._proxy_grants
+    def _proxy_granted(self) -> Grants:
+        target, known = self._shared_target, self._proxy_grants
         if known is None or known[0] is not target:  # the pytest plugin gives a proxy a new object between tests
             known = self._proxy_grants = target, record_of(Grants, target)
         return known[1]
 
-    def _question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
-        return Question(self._target, operation, arguments, policy)
+    def _proxy_question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
+        return Question(self._shared_target, operation, arguments, policy)
 
-    def _read(self, operation: str) -> Any:
-        return event_loops.ask_now(self._question(operation, calls.READ)).value
+    def _proxy_read(self, operation: str) -> Any:
+        return event_loops.ask_now(self._proxy_question(operation, calls.READ)).value
 
-    def _change(self, operation: str, *arguments: Any) -> SentCall:
-        return event_loops.say(self._question(operation, calls.CHANGE, *arguments), self)
+    def _proxy_change(self, operation: str, *arguments: Any) -> SentCall:
+        return event_loops.say(self._proxy_question(operation, calls.CHANGE, *arguments), self)
 
     def _get_loop(self) -> NoReturn:
         """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""
@@ -155,33 +155,33 @@ class Lock(AsyncWithBlock):
     """A Condition's own lock is an RLock in the group, as for threads. It never recurses: each hold has its token."""
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
-        return self._acquire(task_token(), new_ticket())
+        return self._proxy_acquire(task_token(), new_ticket())
 
-    async def _acquire(self, task: int, ticket: Ticket) -> bool:
-        value, session = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
-        self._grants.note(Grant(task, ticket, session, value if type(value) is int else value[0]))
+    async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
+        value, session = await event_loops.ask(self._proxy_question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._proxy_granted.note(Grant(task, ticket, session, value if type(value) is int else value[0]))
         return True
 
     def release(self) -> SentCall:
-        grants = self._grants
+        grants = self._proxy_granted
         hold = grants.latest(task_token())
         if hold is None:
             raise RuntimeError("Lock is not acquired.")
         grants.forget(hold)
         self._proxy._check_valid(hold)
-        return self._release(hold)
+        return self._proxy_release(hold)
 
-    def _release(self, hold: Grant) -> SentCall:
-        target = self._target
+    def _proxy_release(self, hold: Grant) -> SentCall:
+        target = self._shared_target
         arguments = (hold.fence,) if target.kind == "Lock" else (hold.fence, hold.token)
         return event_loops.say(Question(target, "release", arguments, calls.RELEASE, (), hold.session), self)
 
     def locked(self) -> bool:
-        return bool(self._read("locked"))
+        return bool(self._proxy_read("locked"))
 
     @property
     def fence(self) -> int | None:
-        hold = self._grants.latest(task_token())
+        hold = self._proxy_granted.latest(task_token())
         if hold is None:
             return None
         self._proxy._check_valid(hold)
@@ -199,14 +199,16 @@ class Side(AsyncWithBlock):
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
         """Acquire this side. Raises RuntimeError if it is the writer and the task holds only the reader."""
-        return self._acquire(task_token())
+        return self._proxy_acquire(task_token())
 
-    async def _acquire(self, task: int) -> bool:
-        question = self._proxy._enter(task, self._writes, waits=True)
+    async def _proxy_acquire(self, task: int) -> bool:
+        question = self._proxy._begin_acquire(task, self._writes, waits=True)
         try:
-            return question is None or bool(self._proxy._note(task, self._writes, await event_loops.ask(question)))
+            return question is None or bool(
+                self._proxy._note_answer(task, self._writes, await event_loops.ask(question))
+            )
         except TypeError as error:
-            self._proxy._explain(error)
+            self._proxy._explain_refusal(error)
             raise
 
     def release(self) -> SentCall:
@@ -215,12 +217,12 @@ class Side(AsyncWithBlock):
         level, rest = without_last(self._proxy._levels_of(task), self._writes)
         self._proxy._proxy_holds.note(task, rest)
         self._proxy._check_valid(level)
-        question = Question(self._target, "release", (level.fence,), calls.RELEASE, (), level.session)
+        question = Question(self._shared_target, "release", (level.fence,), calls.RELEASE, (), level.session)
         return event_loops.SentCall(question, None) if level in rest else event_loops.say(question, self)
 
     def locked(self) -> bool:
         """Whether anybody holds this side, in any process."""
-        return bool(self._read("state")[self._writes])
+        return bool(self._proxy_read("state")[self._writes])
 
     @property
     def fence(self) -> int | None:
@@ -259,10 +261,11 @@ class Condition(AsyncWithBlock):
         return self._lock.locked()
 
     async def wait(self) -> bool:
-        hold, grants, lock = self._held("cannot wait on un-acquired lock"), self._lock._grants, self._lock._target
+        hold = self._require_held("cannot wait on un-acquired lock")
+        grants, lock = self._lock._proxy_granted, self._lock._shared_target
         arguments = (lock, hold.token, hold.fence)
-        question = Question(self._target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
-        async_call = event_loops.AsyncCall(question, functools.partial(self._abandoned, hold))
+        question = Question(self._shared_target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
+        async_call = event_loops.AsyncCall(question, functools.partial(self._proxy_abandoned, hold))
         grants.forget(hold)
         try:
             grants.note(hold._replace(fence=(await async_call.answer()).value[1]))
@@ -291,23 +294,25 @@ class Condition(AsyncWithBlock):
             self._notify_under(hold, 1)
         return hold
 
-    def _abandoned(self, hold: Grant, answer: Answer) -> None:
+    def _proxy_abandoned(self, hold: Grant, answer: Answer) -> None:
         """Releases the lock for a waiter whose event loop has closed."""
-        self._lock._release(self._after_cancel(hold, answer))
+        self._lock._proxy_release(self._after_cancel(hold, answer))
 
     def notify(self, n: int = 1) -> SentCall:
-        return self._notify_under(self._held("cannot notify on un-acquired lock"), max(0, n))
+        return self._notify_under(self._require_held("cannot notify on un-acquired lock"), max(0, n))
 
     def notify_all(self) -> SentCall:
-        return self._notify_under(self._held("cannot notify on un-acquired lock"), -1)
+        return self._notify_under(self._require_held("cannot notify on un-acquired lock"), -1)
 
     def _notify_under(self, hold: Grant, n: int) -> SentCall:
-        lock = self._lock._target
+        lock = self._lock._shared_target
         arguments = (lock, hold.token, n, hold.fence)
-        return event_loops.say(Question(self._target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self)
+        return event_loops.say(
+            Question(self._shared_target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self
+        )
 
-    def _held(self, message: str) -> Grant:
-        hold = self._lock._grants.latest(task_token())
+    def _require_held(self, message: str) -> Grant:
+        hold = self._lock._proxy_granted.latest(task_token())
         if hold is None:
             raise RuntimeError(message)
         self._lock._proxy._check_valid(hold)
@@ -318,26 +323,28 @@ class Semaphore(AsyncWithBlock):
     """Semaphore and BoundedSemaphore."""
 
     def acquire(self) -> Coroutine[Any, Any, bool]:
-        return self._acquire(task_token(), new_ticket())
+        return self._proxy_acquire(task_token(), new_ticket())
 
-    async def _acquire(self, task: int, ticket: Ticket) -> bool:
-        answer = await event_loops.ask(self._question("acquire", calls.ACQUIRE, True, ticket.token))
-        self._grants.note(Grant(task, ticket, answer.session))
+    async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
+        answer = await event_loops.ask(self._proxy_question("acquire", calls.ACQUIRE, True, ticket.token))
+        self._proxy_granted.note(Grant(task, ticket, answer.session))
         return True
 
     def release(self) -> SentCall:
         task = task_token()
-        permit = self._grants.give_back(task)
+        permit = self._proxy_granted.give_back(task)
         if permit is not None:
-            return event_loops.say(self._question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
-        if task == self._grants.forker:
-            return self._change("release", 1, PARENTS)  # refused, unless the semaphore is a counter
-        if self._target.kind == "Semaphore":
-            return self._change("release", 1)
-        return event_loops.say_now(self._question("release", calls.CHANGE, 1))  # waits, since it may raise ValueError
+            return event_loops.say(self._proxy_question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
+        if task == self._proxy_granted.forker:
+            return self._proxy_change("release", 1, PARENTS)  # refused, unless the semaphore is a counter
+        if self._shared_target.kind == "Semaphore":
+            return self._proxy_change("release", 1)
+        return event_loops.say_now(
+            self._proxy_question("release", calls.CHANGE, 1)
+        )  # waits, since it may raise ValueError
 
     def locked(self) -> bool:
-        return not self._read("value")
+        return not self._proxy_read("value")
 
 
 class Event(Shared):
@@ -345,17 +352,17 @@ class Event(Shared):
 
     async def wait(self) -> bool:
         ticket = new_ticket()
-        await event_loops.ask(self._question("wait", calls.WAIT_EVENT, ticket.token))
+        await event_loops.ask(self._proxy_question("wait", calls.WAIT_EVENT, ticket.token))
         return True
 
     def is_set(self) -> bool:
-        return bool(self._read("is_set"))
+        return bool(self._proxy_read("is_set"))
 
     def set(self) -> SentCall:
-        return self._change("set")
+        return self._proxy_change("set")
 
     def clear(self) -> SentCall:
-        return self._change("clear")
+        return self._proxy_change("clear")
 
 
 class Barrier(Shared):
@@ -363,16 +370,16 @@ class Barrier(Shared):
 
     async def wait(self) -> int:
         ticket = new_ticket()
-        meet = self._question("meet", calls.WAIT_BARRIER, ticket.token)
-        wait = self._question("wait", calls.WAIT_BARRIER, False, ticket.token)
+        meet = self._proxy_question("meet", calls.WAIT_BARRIER, ticket.token)
+        wait = self._proxy_question("wait", calls.WAIT_BARRIER, False, ticket.token)
         answer = await _ask_with_fallback(meet, wait, unheard=lambda _: None)
         return int(answer.value[0])
 
     async def reset(self) -> None:
-        await event_loops.say(self._question("reset", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_question("reset", CHANGE_IN_TURN), self)
 
     async def abort(self) -> None:
-        await event_loops.say(self._question("abort", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_question("abort", CHANGE_IN_TURN), self)
 
     @property
     def parties(self) -> int:
@@ -380,11 +387,11 @@ class Barrier(Shared):
 
     @property
     def n_waiting(self) -> int:
-        return int(self._read("state")[1])
+        return int(self._proxy_read("state")[1])
 
     @property
     def broken(self) -> bool:
-        return bool(self._read("state")[2])
+        return bool(self._proxy_read("state")[2])
 
 
 class Queue(Shared):
@@ -392,37 +399,37 @@ class Queue(Shared):
 
     async def put(self, item: Any) -> None:
         ticket = new_ticket()
-        body, priority = self._encode(item)
+        body, priority = self._proxy_encode(item)
         packed, parts = queue_items.split(body)
-        with self._transfer(packed):
+        with self._proxy_transfer(packed):
             try:
                 for part in parts:
-                    await event_loops.ask(self._question("add_part", calls.CALL, *part))
+                    await event_loops.ask(self._proxy_question("add_part", calls.CALL, *part))
             except TypeError:
                 raise queue_items.too_large(body) from None
-            put = self._question("put", calls.PUT, True, packed, priority, ticket.token)
-            await _ask_with_fallback(self._question("offer", calls.OFFER, packed, priority, ticket.token), put)
+            put = self._proxy_question("put", calls.PUT, True, packed, priority, ticket.token)
+            await _ask_with_fallback(self._proxy_question("offer", calls.OFFER, packed, priority, ticket.token), put)
 
     def put_nowait(self, item: Any) -> None:
-        body, priority = self._encode(item)
+        body, priority = self._proxy_encode(item)
         with _as_asyncio():
             packed = queue_items.send(self._proxy, body)
-        with self._transfer(packed):
-            event_loops.ask_now(self._question("put", calls.PUT_NOWAIT, False, packed, priority))
+        with self._proxy_transfer(packed):
+            event_loops.ask_now(self._proxy_question("put", calls.PUT_NOWAIT, False, packed, priority))
 
     @contextlib.contextmanager
-    def _transfer(self, packed: bytes) -> Iterator[None]:
+    def _proxy_transfer(self, packed: bytes) -> Iterator[None]:
         """Wraps the sending or fetching of an item. If that fails, a large item is not left half transferred."""
         try:
             with _as_asyncio():
                 yield
         except BaseException:
             if is_voucher(packed):
-                event_loops.say(self._question("give_up", calls.CHANGE, packed), self)
+                event_loops.say(self._proxy_question("give_up", calls.CHANGE, packed), self)
             raise
 
-    def _encode(self, item: Any) -> tuple[bytes, Any]:
-        return encode_item(item, self._proxy._serializer), self._proxy._priority(item)
+    def _proxy_encode(self, item: Any) -> tuple[bytes, Any]:
+        return encode_item(item, self._proxy._serializer), self._proxy._proxy_priority(item)
 
     def get(self) -> Coroutine[Any, Any, Any]:
         return self._get_for(task_token(), new_ticket())
@@ -430,17 +437,17 @@ class Queue(Shared):
     async def _get_for(self, task: int, ticket: Ticket) -> Any:
         while True:
             with _as_asyncio():
-                answer = await event_loops.ask(self._question("get", calls.GET, True, ticket.token))
-            body = await self._receive(answer.value) if is_voucher(answer.value) else answer.value
+                answer = await event_loops.ask(self._proxy_question("get", calls.GET, True, ticket.token))
+            body = await self._proxy_receive(answer.value) if is_voucher(answer.value) else answer.value
             if body is not None:
-                return self._decode(task, ticket, answer._replace(value=body))
+                return self._proxy_decode(task, ticket, answer._replace(value=body))
 
-    async def _receive(self, voucher: bytes) -> bytes | None:
+    async def _proxy_receive(self, voucher: bytes) -> bytes | None:
         """As `queue_items.receive`. The confirmation blocks: a task that was cancelled there would lose the item."""
         parts: list[bytes] = []
-        with contextlib.suppress(LockLost), self._transfer(voucher):
+        with contextlib.suppress(LockLost), self._proxy_transfer(voucher):
             while (
-                part := (await event_loops.ask(self._question("part", calls.READ, voucher, len(parts)))).value
+                part := (await event_loops.ask(self._proxy_question("part", calls.READ, voucher, len(parts)))).value
             ) is not None:
                 parts.append(part)
             if queue_items.has_arrived(self._proxy, voucher):
@@ -451,45 +458,47 @@ class Queue(Shared):
         ticket = new_ticket()
         while True:
             with _as_asyncio():
-                answer = event_loops.ask_now(self._question("get", calls.GET_NOWAIT, False, ticket.token))
+                answer = event_loops.ask_now(self._proxy_question("get", calls.GET_NOWAIT, False, ticket.token))
             body = queue_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
             if body is not None:
-                return self._decode(task_token(), ticket, answer._replace(value=body))
+                return self._proxy_decode(task_token(), ticket, answer._replace(value=body))
 
-    def _decode(self, task: int, ticket: Ticket, answer: Answer) -> Any:
-        self._grants.note(Grant(task, ticket, answer.session))
+    def _proxy_decode(self, task: int, ticket: Ticket, answer: Answer) -> Any:
+        self._proxy_granted.note(Grant(task, ticket, answer.session))
         return queue_items.decode(self._proxy, answer.value, self._proxy._serializer)
 
     def task_done(self) -> SentCall:
-        grant = self._grants.give_back(task_token())
+        grant = self._proxy_granted.give_back(task_token())
         if grant is None:
             return event_loops.say_now(
-                self._question("task_done", calls.CHANGE)
+                self._proxy_question("task_done", calls.CHANGE)
             )  # waits, since it may raise ValueError
         if not runtime.client().holds_are_valid(grant.session):
-            raise LockLost(f"{self._target}: the item went back, or was lost, when session {grant.session} ended")
-        return self._change("task_done", grant.token, grant.session)
+            raise LockLost(
+                f"{self._shared_target}: the item went back, or was lost, when session {grant.session} ended"
+            )
+        return self._proxy_change("task_done", grant.token, grant.session)
 
     async def join(self) -> None:
         ticket = new_ticket()
-        await event_loops.ask(self._question("join", calls.JOIN, ticket.token))
+        await event_loops.ask(self._proxy_question("join", calls.JOIN, ticket.token))
 
     def shutdown(self, immediate: bool = False) -> SentCall:
-        return self._change("shutdown", bool(immediate))
+        return self._proxy_change("shutdown", bool(immediate))
 
     def qsize(self) -> int:
-        return int(self._read("qsize"))
+        return int(self._proxy_read("qsize"))
 
     def empty(self) -> bool:
         return not self.qsize()
 
     def full(self) -> bool:
-        size, maxsize, _, _ = self._read("state")
+        size, maxsize, _, _ = self._proxy_read("state")
         return bool(0 < maxsize <= size)
 
     @property
     def maxsize(self) -> int:
-        return int(self._read("state")[1])
+        return int(self._proxy_read("state")[1])
 
 
 # --- how an object gets these methods -------------------------------------------------------------------------------

@@ -82,7 +82,7 @@ def _move(instance: Any, named: Name | None) -> None:
         waiters = list(_waiters(instance))
         async_proxies.become(instance, proxy)
         for grant in grants:
-            instance._grants.note(grant)
+            instance._proxy_granted.note(grant)
         for condition in instance._proxy_conditions:
             async_proxies.become(condition, async_proxies.proxy_for("Condition", private_name("Condition"), proxy))
             for name in ("acquire", "locked", "release"):  # asyncio copied these from the lock
@@ -133,19 +133,22 @@ def _fill(instance: Any, proxy: Any) -> Iterator[Grant]:
 def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
     items = sorted(instance._queue) if instance._proxy_kind == "PriorityQueue" else instance._queue
     packed = [
-        (False, queue_items.send(proxy, encode_item(item, proxy._serializer)), proxy._priority(item)) for item in items
+        (False, queue_items.send(proxy, encode_item(item, proxy._serializer)), proxy._proxy_priority(item))
+        for item in items
     ]
     for _ in range(min(instance._unfinished_tasks - len(packed), TASKS_MAX)):
-        proxy._ask("put", (False, b""), PUT_NOWAIT)
+        proxy._proxy_call("put", (False, b""), PUT_NOWAIT)
         yield _take(proxy, "get")
     if packed:
         proxy._proxy_exist(READ, None)
         runtime.client().call_each(proxy._proxy_target, "put", packed, PUT_NOWAIT)
     if getattr(instance, "_is_shutdown", False):
-        proxy._ask("shutdown", (False,), CHANGE)
+        proxy._proxy_call("shutdown", (False,), CHANGE)
 
 
 def _take(proxy: Any, operation: str) -> Grant:
     ticket = Ticket(None)
-    value, session = proxy._ask(operation, (False, ticket.token), GET_NOWAIT if operation == "get" else TRY_ACQUIRE)
+    value, session = proxy._proxy_call(
+        operation, (False, ticket.token), GET_NOWAIT if operation == "get" else TRY_ACQUIRE
+    )
     return Grant(NOBODY, ticket, session, value if proxy._proxy_kind == "Lock" else 0)

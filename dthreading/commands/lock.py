@@ -167,7 +167,7 @@ class _Hold:
         while not self._is_taken_away:
             time.sleep(POLL_S)
             try:
-                holder = self._lock._ask("value" if self.fence is None else "holder", (), READ).value  # noqa: SLF001
+                holder = self._lock._proxy_call("value" if self.fence is None else "holder", (), READ).value  # noqa: SLF001
             except ObjectGone:
                 self._is_taken_away = True
             except DThreadingError:  # the lease decides

@@ -122,7 +122,7 @@ class Shared(Proxy):
         pin = self._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
         former = pin.target
         try:
-            return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
+            return self._proxy_call(operation, arguments, policy, seconds if policy.parks else None).value
         except TypeError as mismatch:
             if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
                 raise
@@ -134,7 +134,7 @@ class Shared(Proxy):
                 raise
         pin = self._shared_reattach(former)
         try:
-            return self._ask(operation, arguments, policy, seconds if policy.parks else None).value
+            return self._proxy_call(operation, arguments, policy, seconds if policy.parks else None).value
         except ClassMismatch as mismatch:
             raise ClassMismatch(f"{mismatch}: another program has brought it since; start this one again") from None
 

@@ -138,7 +138,7 @@ class Condition(Proxy):
 
         """
         seconds = timeout_in_seconds(timeout)
-        thread, hold = self._held("cannot wait on un-acquired lock")
+        thread, hold = self._require_held("cannot wait on un-acquired lock")
         holds = self._lock._proxy_holds
         lock = self._lock._proxy_target
         arguments = (lock, thread, None if hold is None else hold.fence)
@@ -152,7 +152,7 @@ class Condition(Proxy):
         try:
             if hold is not None:
                 holds.forget(hold)
-            answer = self._ask("wait", arguments, WAIT_CONDITION, seconds, (lock,), reacquired)
+            answer = self._proxy_call("wait", arguments, WAIT_CONDITION, seconds, (lock,), reacquired)
             if answer.value is False:  # the group was unreachable the whole time, so the lock was never freed
                 if hold is not None:
                     holds.note(thread, hold)
@@ -188,25 +188,25 @@ class Condition(Proxy):
 
     def notify(self, n: float = 1) -> None:
         """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
-        self._notify(max(0, as_count(n)))
+        self._notify_waiters(max(0, as_count(n)))
 
     def notify_all(self) -> None:
         """Wake all waiters."""
-        self._notify(-1)
+        self._notify_waiters(-1)
 
     def notifyAll(self) -> None:  # noqa: N802 - the standard library's
         """Deprecated: `notify_all`."""
         warnings.warn("notifyAll() is deprecated, use notify_all() instead", DeprecationWarning, stacklevel=2)
         self.notify_all()
 
-    def _notify(self, n: int) -> None:
+    def _notify_waiters(self, n: int) -> None:
         if self._proxy_target.known and self._lock._holds_kept():
             return  # nobody waits: a lock is not kept while anybody does
-        thread, hold = self._held("cannot notify on un-acquired lock")
+        thread, hold = self._require_held("cannot notify on un-acquired lock")
         lock = self._lock._proxy_target
-        self._ask("notify", (lock, thread, n, None if hold is None else hold.fence), RELEASE, None, (lock,))
+        self._proxy_call("notify", (lock, thread, n, None if hold is None else hold.fence), RELEASE, None, (lock,))
 
-    def _held(self, message: str) -> tuple[int, Hold | None]:
+    def _require_held(self, message: str) -> tuple[int, Hold | None]:
         """The calling thread and its hold. For a Lock any thread's hold will do, as in the standard library."""
         if not self._proxy_settled:
             self._proxy_settle()
@@ -226,4 +226,4 @@ class Condition(Proxy):
         return thread, hold
 
     def __repr__(self) -> str:
-        return f"<Condition({self._lock!r}, {self._peek('waiters')}) {self._proxy_place()}>"
+        return f"<Condition({self._lock!r}, {self._proxy_peek('waiters')}) {self._proxy_place()}>"

@@ -57,7 +57,7 @@ def _before_fork() -> None:
     targets = tuple(other._proxy_target for other in others)
     try:
         # One call attaches to all. A fork must not wait a whole lease for a group that is away, so it is a timed one.
-        session = first._ask(*first._proxy_probe, WAIT_EVENT, local.share_timeout_s(), targets).session
+        session = first._proxy_call(*first._proxy_probe, WAIT_EVENT, local.share_timeout_s(), targets).session
     except Exception:  # noqa: BLE001 - the error comes again when they are used
         session = 0
     for target in targets:

@@ -302,7 +302,7 @@ class Keepable(WithBlock, Proxy):
     def _for_log(self) -> object:
         return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
 
-    def _join(self, kept: Kept) -> bool:
+    def _join_keeping(self, kept: Kept) -> bool:
         """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy
         adopts the keeper's attachment, since after a `delete` its own would release old holds into a new object.
         """
@@ -315,7 +315,7 @@ class Keepable(WithBlock, Proxy):
 
     def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
-        if self._proxy_target is not kept.target and not self._join(kept):
+        if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
         turn = (thread, _thread.allocate_lock(), outer)
         since = kept.clock() if timeout > 0 else 0.0
@@ -339,7 +339,7 @@ class Keepable(WithBlock, Proxy):
     def _release_kept(self, kept: Kept, thread: int) -> bool:
         """Releases through the line. False: the thread holds nothing there."""
         turn = kept.holder(thread)
-        if turn is None or (self._proxy_target is not kept.target and not self._join(kept)):
+        if turn is None or (self._proxy_target is not kept.target and not self._join_keeping(kept)):
             return False
         try:
             return kept.leave(turn)

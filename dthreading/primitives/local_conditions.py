@@ -83,9 +83,9 @@ class LocalCondition(Condition, Local, shared=Condition):
         Condition._at_fork_reinit(self)
         self._local.clear()
 
-    def _peek(self, operation: str) -> Any:
+    def _proxy_peek(self, operation: str) -> Any:
         is_here = operation == "waiters" and is_local(self._lock)
-        return len(self._local) if is_here else Condition._peek(self, operation)
+        return len(self._local) if is_here else Condition._proxy_peek(self, operation)
 
     # --- waiting and waking
 
@@ -106,7 +106,7 @@ class LocalCondition(Condition, Local, shared=Condition):
             self.notify()  # it goes to somebody else
         raise waiter.interrupts[0]
 
-    def _notify(self, n: int) -> None:
+    def _notify_waiters(self, n: int) -> None:
         if has_warning(self):
             self._proxy_warn()
         lock, line = self._lock, self._local
@@ -121,7 +121,7 @@ class LocalCondition(Condition, Local, shared=Condition):
                 woken = len(line) if n == -1 else min(n, len(line))
                 wake_all(map(operator.call, repeat(line.popleft, woken)))
                 return
-        follow_lock(self)._notify(n)
+        follow_lock(self)._notify_waiters(n)
 
     # --- it moves with its lock
 
@@ -311,7 +311,7 @@ class LockGroup:
         client, target = runtime.client(), twin._proxy_target
         for condition in dict.fromkeys(condition for condition, _ in waiting):
             other = condition._local_twin()
-            other._ask(*other._proxy_probe, READ)  # attaches
+            other._proxy_call(*other._proxy_probe, READ)  # attaches
             condition._local_become(other)
         for condition, waiter in waiting:
             token = token_of(waiter.ident)

@@ -332,10 +332,10 @@ def _close_held(lock: LocalOwnable) -> None:
         return
     twin, token = lock._local_twin(), token_of(owner) if owner else token_of_unknown_holder()
     if isinstance(lock, RLock):
-        fence, session = twin._ask("acquire_restore", (token, 1), RESTORE, share_timeout_s())
+        fence, session = twin._proxy_call("acquire_restore", (token, 1), RESTORE, share_timeout_s())
         release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
     else:
-        fence, session = twin._ask("acquire", (True, token), ACQUIRE, share_timeout_s())
+        fence, session = twin._proxy_call("acquire", (True, token), ACQUIRE, share_timeout_s())
         release = "release", (fence,)
     if not session or fence is False:
         raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
@@ -352,7 +352,7 @@ def _close_held(lock: LocalOwnable) -> None:
     finally:
         if is_local(lock):
             twin._proxy_holds.forget_all()
-            twin._ask(*release, RELEASE)
+            twin._proxy_call(*release, RELEASE)
 
 
 def _wait_for_turn(lock: LocalOwnable) -> None:

@@ -294,7 +294,7 @@ def _wait_for_others(lock: Any) -> None:
 
 
 def attach(twin: Any) -> None:
-    if not twin._ask(*twin._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
+    if not twin._proxy_call(*twin._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
         raise GroupUnreachable(f"{twin._proxy_target} cannot be shared: the group does not answer")
 
 

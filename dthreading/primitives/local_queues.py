@@ -173,25 +173,25 @@ class MonitoredQueue(Monitored):
             pass
         moved_to(self).shutdown(immediate)
 
-    def _state(self) -> tuple[int, int, int, bool]:
+    def _proxy_status(self) -> tuple[int, int, int, bool]:
         local = self._local
         try:
             with local.all_tasks_done:
                 return local._qsize(), local.maxsize, local.unfinished_tasks, local.is_shutdown
         except Moved:
             pass
-        state: tuple[int, int, int, bool] = moved_to(self)._state()
+        state: tuple[int, int, int, bool] = moved_to(self)._proxy_status()
         return state
 
     def _qsize(self) -> int:
-        return self._state()[0]
+        return self._proxy_status()[0]
 
-    def _peek(self, operation: str) -> Any:
-        return self._qsize() if operation == "qsize" else super()._peek(operation)
+    def _proxy_peek(self, operation: str) -> Any:
+        return self._qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
     @property
     def maxsize(self) -> int:
-        return self._state()[1]
+        return self._proxy_status()[1]
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:
@@ -220,19 +220,19 @@ class MonitoredQueue(Monitored):
         local, shared, token = self._local, self._local_shared, runtime.thread_token()
         items = [encode_item(item, self._serializer) for item in local.queue]
         if 0 < local.maxsize <= len(items):
-            self._ask("set_maxsize", (0,), CHANGE)
+            self._proxy_call("set_maxsize", (0,), CHANGE)
         taken = local.unfinished_tasks - len(items)
         for _ in range(taken if local.has_done else min(taken, TAKEN_MAX)):
-            self._ask("put", (False, encode_item(None), None, token), PUT_NOWAIT)
+            self._proxy_call("put", (False, encode_item(None), None, token), PUT_NOWAIT)
             shared.get(self)
             self._proxy_taken.disown()
         ordered = zip(items, local.priorities(), strict=True)
         each = [(False, queue_items.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
         for _ in range(-taken):  # `task_done` was called for items still in the queue
-            self._ask("task_done", (token,), CHANGE)
+            self._proxy_call("task_done", (token,), CHANGE)
         if 0 < local.maxsize <= len(items):
-            self._ask("set_maxsize", (local.maxsize,), CHANGE)
+            self._proxy_call("set_maxsize", (local.maxsize,), CHANGE)
         if local.is_shutdown:
             shared.shutdown(self)
 

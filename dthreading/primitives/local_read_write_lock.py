@@ -78,33 +78,35 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
     def _local_begin(self) -> None:
         self._local_open(MonitoredReadWriteLock())
 
-    def _levels(self) -> tuple[Level, ...]:
+    def _held_levels(self) -> tuple[Level, ...]:
         local = self._local
-        return local.levels.get(_thread.get_ident(), ()) if local._cond.closed is None else moved_to(self)._levels()
+        return (
+            local.levels.get(_thread.get_ident(), ()) if local._cond.closed is None else moved_to(self)._held_levels()
+        )
 
-    def _acquire(self, writes: bool, seconds: float | None) -> bool:
+    def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         try:
             return self._local.acquire(writes, seconds)
         except Moved as moved:
             seconds = moved.left(seconds)
-        return bool(moved_to(self)._acquire(writes, seconds))
+        return bool(moved_to(self)._acquire_side(writes, seconds))
 
-    def _release(self, writes: bool) -> None:
+    def _release_side(self, writes: bool) -> None:
         try:
             self._local.release(writes)
             return
         except Moved:
             pass
-        moved_to(self)._release(writes)
+        moved_to(self)._release_side(writes)
 
-    def _state(self) -> tuple[int, int]:
+    def _proxy_status(self) -> tuple[int, int]:
         local = self._local
         sides = [level.writes for levels in list(local.levels.values()) for level in set(levels)]
-        return (sides.count(False), sides.count(True)) if local._cond.closed is None else moved_to(self)._state()
+        return (sides.count(False), sides.count(True)) if local._cond.closed is None else moved_to(self)._proxy_status()
 
-    def _fence(self, writes: bool) -> int | None:
+    def _own_fence(self, writes: bool) -> int | None:
         share(self)
-        return ReadWriteLock._fence(self, writes)
+        return ReadWriteLock._own_fence(self, writes)
 
     def _local_is_new(self) -> bool:
         return not self._local.levels and not self._local.line
@@ -114,7 +116,7 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
         for ident, levels in self._local.levels.items():
             thread, granted = token_of(ident), {}
             for writes in sorted({level.writes for level in levels}, reverse=True):
-                granted[writes] = Level(writes, *self._ask("acquire", (False, thread, writes), TRY_ACQUIRE))
+                granted[writes] = Level(writes, *self._proxy_call("acquire", (False, thread, writes), TRY_ACQUIRE))
             self._proxy_holds.note(thread, tuple(granted[level.writes] for level in levels))
 
     def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues

@@ -149,8 +149,8 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
         def _value(self) -> int:
             return self._local._value
 
-    def _peek(self, operation: str) -> Any:
-        return self._local._value if operation == "value" else super()._peek(operation)
+    def _proxy_peek(self, operation: str) -> Any:
+        return self._local._value if operation == "value" else super()._proxy_peek(operation)
 
 
 class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSemaphore):
@@ -193,7 +193,7 @@ class LocalBarrier(Barrier, Monitored, shared=Barrier):
             barrier = moved_to(self)
             if sleeper.call is not None:
                 client, call = sleeper.call
-                return self._pass(functools.partial(client.end, call, timeout_in_seconds(timeout)))
+                return self._pass_barrier(functools.partial(client.end, call, timeout_in_seconds(timeout)))
         finally:
             sleeper.leave()
         return int(barrier.wait(timeout))

@@ -153,8 +153,8 @@ class LineQueue(Monitored):
         size = len(line.items)
         return size if line.closed is None else int(_retry_target(self, line).qsize())
 
-    def _peek(self, operation: str) -> Any:
-        return self.qsize() if operation == "qsize" else super()._peek(operation)
+    def _proxy_peek(self, operation: str) -> Any:
+        return self.qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
     # --- the move
 

@@ -107,7 +107,7 @@ class Ownable(Keepable):
             is_held = kept.holder(ANYBODY) is not None
             if kept.is_open():
                 return is_held
-        return bool(self._ask("locked", (), READ).value)
+        return bool(self._proxy_call("locked", (), READ).value)
 
     @property
     def fence(self) -> int | None:
@@ -156,7 +156,7 @@ class Ownable(Keepable):
         answer: Answer | None = None
         hold: Hold | None = None
         try:
-            answer = self._ask("acquire", arguments, policy, seconds, within=within, begun=begun)
+            answer = self._proxy_call("acquire", arguments, policy, seconds, within=within, begun=begun)
             if answer.value is False:
                 return False
             hold = self._hold_from(answer)
@@ -200,7 +200,7 @@ class Ownable(Keepable):
         """Releases one level of that hold in the group. Returns the remaining depth."""
         raise NotImplementedError
 
-    def _free(self) -> None:
+    def _free_lock(self) -> None:
         """Releases all levels."""
         self.release()
 
@@ -226,7 +226,7 @@ class Ownable(Keepable):
 
     def _is_released(self, thread: int, hold: Hold) -> bool:
         """Asks the group whether the release has happened, and if so updates the record."""
-        held = self._ask("holder", (), READ).value
+        held = self._proxy_call("holder", (), READ).value
         if held is None or held[2] != hold.fence:
             self._proxy_holds.forget(hold)
         elif held[3] < hold.depth:
@@ -245,7 +245,7 @@ class Ownable(Keepable):
             if self._proxy_target.lifetime == Lifetime.PRIVATE:
                 self._proxy_set_name(naming.private_name("forked"), ())
         elif self._proxy_settled and self._proxy_holds.of_anybody(runtime.thread_token()) is not None:
-            self._release_quietly(self._free)
+            self._release_quietly(self._free_lock)
             self._proxy_holds.forget_all()
 
 
@@ -294,7 +294,7 @@ class Lock(Ownable):
             hold = holds.of_anybody(thread)
         if hold is None:  # a lock used as a signal: somebody else has acquired it
             if not self._is_left_to_parent():
-                self._ask("release", (None,), RELEASE)
+                self._proxy_call("release", (None,), RELEASE)
             return
         try:
             self._check_valid(hold)
@@ -325,7 +325,7 @@ class Lock(Ownable):
             self._finish_release(thread, hold)
 
     def _release_once(self, thread: int, hold: Hold) -> int:  # noqa: ARG002 - used by RLock
-        self._ask("release", (hold.fence,), RELEASE)
+        self._proxy_call("release", (hold.fence,), RELEASE)
         return 0
 
     def _hold_from(self, answer: Answer) -> Hold:
@@ -335,7 +335,7 @@ class Lock(Ownable):
         return self.locked()  # for a Condition "owned" means locked by somebody, as in the standard library
 
     def __repr__(self) -> str:
-        locked = self._peek("locked")
+        locked = self._proxy_peek("locked")
         state = "unknown" if locked is None else "locked" if locked else "unlocked"
         cls = type(self)
         return f"<{state} {cls.__module__}.{cls.__qualname__} object {self._proxy_place()}>"
@@ -442,7 +442,7 @@ class RLock(Ownable):
             raise
 
     def _release_once(self, thread: int, hold: Hold) -> int:
-        return int(self._ask("release", (hold.fence, thread), RELEASE).value)
+        return int(self._proxy_call("release", (hold.fence, thread), RELEASE).value)
 
     def _set_depth(self, thread: int, hold: Hold, depth: int) -> None:
         if depth > 0:
@@ -488,7 +488,7 @@ class RLock(Ownable):
         answer: Answer | None = None
         try:
             self._proxy_holds.note(thread, hold._replace(left=hold.depth))  # as in `release`
-            answer = self._ask("release_save", (thread, hold.fence), RELEASE)
+            answer = self._proxy_call("release_save", (thread, hold.fence), RELEASE)
             self._proxy_holds.forget(hold)
         except BaseException:
             if answer is None:
@@ -499,14 +499,14 @@ class RLock(Ownable):
         depth, fence = answer.value
         return depth + hold.inner, fence
 
-    def _free(self) -> None:
+    def _free_lock(self) -> None:
         self._release_save()
 
     def _acquire_restore(self, state: tuple[int, int]) -> None:
         thread = runtime.thread_token()
         answer: Answer | None = None
         try:
-            answer = self._ask("acquire_restore", (thread, state[0]), RESTORE)
+            answer = self._proxy_call("acquire_restore", (thread, state[0]), RESTORE)
             self._proxy_holds.note(thread, Hold(answer.value, answer.session, state[0]))
         except BaseException:
             if answer is not None:
@@ -517,7 +517,7 @@ class RLock(Ownable):
         return self._is_owned()
 
     def __repr__(self) -> str:
-        held = self._peek("holder") if self._peek("locked") else ()
+        held = self._proxy_peek("holder") if self._proxy_peek("locked") else ()
         state = "unknown" if held is None else "locked" if held else "unlocked"
         # The owner is (session, thread): `dthreading locks` says which process that is.
         owner, depth = (f"{held[0]}/{held[1]}", held[3] + self._proxy_holds.inner(held[2])) if held else ("0", 0)

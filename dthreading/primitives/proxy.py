@@ -146,7 +146,7 @@ class Proxy:
         self._proxy_target = target
         self._proxy_pin = Pin(target)
 
-    def _ask(
+    def _proxy_call(
         self,
         operation: str,
         arguments: tuple[Any, ...],
@@ -166,12 +166,12 @@ class Proxy:
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
         """Makes the group create the object, if it does not exist yet."""
-        self._ask(*self._proxy_probe, policy, seconds)
+        self._proxy_call(*self._proxy_probe, policy, seconds)
 
-    def _peek(self, operation: str) -> Any:
+    def _proxy_peek(self, operation: str) -> Any:
         """The result of a read, or None if it fails: `repr` must not raise."""
         try:
-            return self._ask(operation, (), READ).value
+            return self._proxy_call(operation, (), READ).value
         except Exception:  # noqa: BLE001 - the error comes again at the next use
             return None
 
@@ -270,7 +270,7 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
         proxy._proxy_relocated()
     if not create:
         remember(proxy)
-        proxy._ask(*proxy._proxy_probe, READ)  # attaches, so that the object outlives its other users
+        proxy._proxy_call(*proxy._proxy_probe, READ)  # attaches, so that the object outlives its other users
     return proxy
 
 

@@ -36,7 +36,7 @@ def put(queue: Proxy, body: bytes, priority: Priority | None, policy: CallPolicy
     """Puts an encoded item, whatever its size. It waits for room if the policy is PUT."""
     item = body if len(body) <= ITEM_BYTES_MAX else send(queue, body)
     try:
-        queue._ask("put", (policy is PUT, item, priority, runtime.thread_token()), policy, seconds)
+        queue._proxy_call("put", (policy is PUT, item, priority, runtime.thread_token()), policy, seconds)
     except BaseException:
         _give_up(queue, item)
         raise
@@ -47,7 +47,9 @@ def get(queue: Proxy, seconds: float | None) -> Answer:
     until = monotonic() + seconds if seconds else None
     while True:
         waits = seconds != 0
-        answer = queue._ask("get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds or None)
+        answer = queue._proxy_call(
+            "get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds or None
+        )
         if not is_voucher(answer.value):
             return answer
         if (body := receive(queue, answer.value)) is not None:
@@ -89,7 +91,7 @@ def send(queue: Proxy, body: bytes) -> bytes:
     item, parts = split(body)
     try:
         for part in parts:
-            queue._ask("add_part", part, CALL)
+            queue._proxy_call("add_part", part, CALL)
     except TypeError:
         raise too_large(body) from None
     except BaseException:
@@ -102,14 +104,14 @@ def _give_up(queue: Proxy, item: bytes) -> None:
     """Cleans up after a failed put or get: drops parts that were not put, or returns the voucher to its queue."""
     if is_voucher(item):
         with suppress(DThreadingError):  # then the end of the session does it
-            queue._ask("give_up", (item,), CALL)
+            queue._proxy_call("give_up", (item,), CALL)
 
 
 def receive(queue: Proxy, voucher: bytes) -> bytes | None:
     """Fetches the item of a voucher. None: the session has ended, and the voucher has gone back to the queue."""
     parts: list[bytes] = []
     try:
-        while (part := queue._ask("part", (voucher, len(parts)), READ).value) is not None:
+        while (part := queue._proxy_call("part", (voucher, len(parts)), READ).value) is not None:
             parts.append(part)
         body = b"".join(parts)
         return body if has_arrived(queue, voucher) else None
@@ -124,7 +126,7 @@ def has_arrived(queue: Proxy, voucher: bytes) -> bool:
     """Confirms the arrival. False: the voucher has already gone back to the queue."""
     try:
         with suppress(OutcomeUnknown):  # deliver twice rather than never, as for a small item
-            queue._ask("arrived", (voucher,), CALL)
+            queue._proxy_call("arrived", (voucher,), CALL)
     except LockLost:
         return False
     return True

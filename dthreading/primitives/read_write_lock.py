@@ -102,12 +102,12 @@ class Side(WithBlock):
         if blocking is not True or timeout != -1:
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
         seconds = 0.0 if not blocking else None if timeout == -1 else timeout_in_seconds(timeout)
-        before = len(self._lock._levels())
+        before = len(self._lock._held_levels())
         try:
-            granted = self._lock._acquire(self._writes, seconds)
+            granted = self._lock._acquire_side(self._writes, seconds)
             return granted  # noqa: RET504 - see WithBlock.__enter__
         except BaseException:
-            if len(self._lock._levels()) > before:
+            if len(self._lock._held_levels()) > before:
                 self._release_quietly()
             raise
 
@@ -119,11 +119,11 @@ class Side(WithBlock):
             LockLost: our lease ended while we held it, an operator took it, or the hold is the parent process's.
 
         """
-        self._lock._release(self._writes)
+        self._lock._release_side(self._writes)
 
     def locked(self) -> bool:
         """Whether anybody holds this side, in any process."""
-        return bool(self._lock._state()[self._writes])
+        return bool(self._lock._proxy_status()[self._writes])
 
     @property
     def fence(self) -> int | None:
@@ -135,13 +135,13 @@ class Side(WithBlock):
             LockLost: the lease has ended, and the hold with it.
 
         """
-        return self._lock._fence(self._writes)
+        return self._lock._own_fence(self._writes)
 
     def _before_exit(self) -> int:
-        return len(self._lock._levels())
+        return len(self._lock._held_levels())
 
     def _exit_interrupted(self, before: int | None) -> None:
-        if before in {None, len(self._lock._levels())}:  # the release had not begun
+        if before in {None, len(self._lock._held_levels())}:  # the release had not begun
             self._release_quietly()
 
     def _for_log(self) -> object:
@@ -191,26 +191,28 @@ class ReadWriteLock(Proxy):
 
     # --- called by its sides
 
-    def _levels(self) -> tuple[Level, ...]:
+    def _held_levels(self) -> tuple[Level, ...]:
         """The calling thread's levels."""
         return self._levels_of(runtime.thread_token())
 
-    def _acquire(self, writes: bool, seconds: float | None) -> bool:
+    def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one level. A grant is recorded even if this raises."""
         thread, answer = runtime.thread_token(), None
-        question = self._enter(thread, writes, waits=seconds != 0)
+        question = self._begin_acquire(thread, writes, waits=seconds != 0)
         if question is None:
             return True
         try:
-            answer = self._ask("acquire", question.arguments, question.policy, seconds or None, within=question.within)
-            return self._note(thread, writes, answer)
+            answer = self._proxy_call(
+                "acquire", question.arguments, question.policy, seconds or None, within=question.within
+            )
+            return self._note_answer(thread, writes, answer)
         except BaseException:
             if answer is not None:
-                self._note(thread, writes, answer)
+                self._note_answer(thread, writes, answer)
             raise
 
-    def _release(self, writes: bool) -> None:
-        levels, thread = self._levels(), runtime.thread_token()
+    def _release_side(self, writes: bool) -> None:
+        levels, thread = self._held_levels(), runtime.thread_token()
         if self._proxy_holds.forker_held and not any(level.writes == writes for level in levels):
             if is_in_fork():  # a lock that is acquired around a fork is released in both processes
                 return
@@ -220,7 +222,7 @@ class ReadWriteLock(Proxy):
             self._proxy_holds.note(thread, rest)
             self._check_valid(level)
             if level not in rest:
-                self._ask("release", (level.fence,), RELEASE, within=level.session)
+                self._proxy_call("release", (level.fence,), RELEASE, within=level.session)
         except DThreadingError:
             raise
         except BaseException:  # Ctrl-C, or what a signal handler raises
@@ -237,7 +239,7 @@ class ReadWriteLock(Proxy):
                 until = until or monotonic() + runtime.client().settings.lease
                 self._proxy_holds.note(thread, rest)
                 if level not in rest:
-                    self._ask("release", (level.fence,), RELEASE, within=level.session)
+                    self._proxy_call("release", (level.fence,), RELEASE, within=level.session)
                 return
             except DThreadingError:  # the hold has ended, or its session has
                 return
@@ -246,12 +248,12 @@ class ReadWriteLock(Proxy):
                     break
         logger.warning("%r may still be held after an interrupted release", self._proxy_target)
 
-    def _state(self) -> tuple[int, int]:
+    def _proxy_status(self) -> tuple[int, int]:
         """The numbers of readers and of writers."""
-        readers, writers = self._ask("state", (), READ).value
+        readers, writers = self._proxy_call("state", (), READ).value
         return readers, writers
 
-    def _fence(self, writes: bool) -> int | None:
+    def _own_fence(self, writes: bool) -> int | None:
         return self._fence_of(runtime.thread_token(), writes)
 
     # --- the same for a thread and for a task, each identified by its token
@@ -261,7 +263,7 @@ class ReadWriteLock(Proxy):
             self._proxy_settle()
         return self._proxy_holds.by_thread.get(thread, ())
 
-    def _enter(self, thread: int, writes: bool, *, waits: bool) -> Question | None:
+    def _begin_acquire(self, thread: int, writes: bool, *, waits: bool) -> Question | None:
         """The question for the group. None: the thread holds that side already, and is now one level deeper."""
         levels = self._levels_of(thread)
         if levels:
@@ -275,7 +277,7 @@ class ReadWriteLock(Proxy):
         policy = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
         return Question(self._proxy_target, "acquire", (waits, thread, writes), policy, (), within)
 
-    def _note(self, thread: int, writes: bool, answer: Answer) -> bool:
+    def _note_answer(self, thread: int, writes: bool, answer: Answer) -> bool:
         """Returns whether the answer is a grant, and if so records it. Idempotent."""
         levels, level = self._levels_of(thread), Level(writes, *answer)
         if answer.value is not False and level not in levels:
@@ -296,21 +298,21 @@ class ReadWriteLock(Proxy):
                 f" {level.fence} with it; somebody else may hold it now"
             )
 
-    def _ask(self, *arguments: Any, **named: Any) -> Answer:
+    def _proxy_call(self, *arguments: Any, **named: Any) -> Answer:
         try:
-            return Proxy._ask(self, *arguments, **named)
+            return Proxy._proxy_call(self, *arguments, **named)
         except TypeError as error:
-            self._explain(error)
+            self._explain_refusal(error)
             raise
 
-    def _explain(self, error: TypeError) -> None:
+    def _explain_refusal(self, error: TypeError) -> None:
         """Replaces the refusal of older replicas with an error that says what to do."""
         if "no kind of object" in str(error):
             raise TypeError(f"{self._proxy_target}: {_TOO_OLD}") from None
 
     def __repr__(self) -> str:
         try:
-            readers, writers = self._state()
+            readers, writers = self._proxy_status()
         except Exception:  # noqa: BLE001 - repr must not fail; the error comes again at the next use
             return self._proxy_repr("unknown")
         return self._proxy_repr(f"readers={readers} writers={writers}")

@@ -94,7 +94,7 @@ class Semaphore(Taking, Keepable):
         seconds = None if timeout < 0 else timeout
         answer = _NOT_YET
         try:
-            answer = self._ask("acquire", arguments, policy, seconds, begun=begun)
+            answer = self._proxy_call("acquire", arguments, policy, seconds, begun=begun)
             if answer.value is True:
                 self._proxy_taken.note(answer.session)
                 self._acquired_in = generation()
@@ -152,7 +152,7 @@ class Semaphore(Taking, Keepable):
                 if not taken_in and self._proxy_taken.forker_held:
                     self._release_parents(count)
                 else:
-                    self._ask("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
+                    self._proxy_call("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
                 parts.popleft()
 
     def _release_parents(self, n: int) -> None:
@@ -160,7 +160,7 @@ class Semaphore(Taking, Keepable):
         counter. A refusal raises, except in a fork hook, as for locks.
         """
         try:
-            self._ask("release", (n, PARENTS), CHANGE)
+            self._proxy_call("release", (n, PARENTS), CHANGE)
         except LockLost as lost:
             if not is_in_fork():
                 raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target)) from lost
@@ -168,10 +168,10 @@ class Semaphore(Taking, Keepable):
     @property
     def _value(self) -> int:
         """The number of free permits: private in `threading`, but widely read."""
-        return int(self._ask("value", (), READ).value)
+        return int(self._proxy_call("value", (), READ).value)
 
     def _shown_value(self) -> str:
-        value = self._peek("value")
+        value = self._proxy_peek("value")
         return "unknown" if value is None else str(value)
 
     def __repr__(self) -> str:
@@ -216,7 +216,7 @@ class Event(Proxy):
 
     def is_set(self) -> bool:
         """Whether the flag is set."""
-        return bool(self._ask("is_set", (), READ).value)
+        return bool(self._proxy_call("is_set", (), READ).value)
 
     def isSet(self) -> bool:  # noqa: N802 - the standard library's
         """Deprecated: `is_set`."""
@@ -225,21 +225,21 @@ class Event(Proxy):
 
     def set(self) -> None:
         """Set the flag. All current waiters wake, even if it is cleared again at once."""
-        self._ask("set", (), CHANGE)
+        self._proxy_call("set", (), CHANGE)
 
     def clear(self) -> None:
         """Clear the flag."""
-        self._ask("clear", (), CHANGE)
+        self._proxy_call("clear", (), CHANGE)
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait until the flag is set. Returns False on timeout."""
         seconds = timeout_in_seconds(timeout)
         if seconds == 0:
             return self.is_set()
-        return self._ask("wait", (runtime.thread_token(),), WAIT_EVENT, seconds).value is True
+        return self._proxy_call("wait", (runtime.thread_token(),), WAIT_EVENT, seconds).value is True
 
     def __repr__(self) -> str:
-        up = self._peek("is_set")
+        up = self._proxy_peek("is_set")
         state = "unknown" if up is None else "set" if up else "unset"
         return self._proxy_repr(state)
 
@@ -289,9 +289,9 @@ class Barrier(Proxy):
         """
         seconds = timeout_in_seconds(self._timeout if timeout is None else timeout)
         arguments = (self._action is not None, runtime.thread_token())
-        return self._pass(lambda: self._ask("wait", arguments, WAIT_BARRIER, seconds))
+        return self._pass_barrier(lambda: self._proxy_call("wait", arguments, WAIT_BARRIER, seconds))
 
-    def _pass(self, wait: Callable[[], Answer]) -> int:
+    def _pass_barrier(self, wait: Callable[[], Answer]) -> int:
         """Calls `wait`, and runs the action if the group picks this party."""
         acts, session = False, 0
         try:
@@ -299,7 +299,7 @@ class Barrier(Proxy):
             if acts:
                 assert self._action is not None, "only a party with an action is picked to run one"
                 self._action()
-                self._ask("action_done", (True,), END_ACTION, within=session)
+                self._proxy_call("action_done", (True,), END_ACTION, within=session)
                 acts = False
             return int(index)
         except BaseException:
@@ -313,7 +313,7 @@ class Barrier(Proxy):
         """
         for _ in range(INTERRUPTS_MAX):
             try:
-                self._ask("action_done", (False,), END_ACTION, within=session)
+                self._proxy_call("action_done", (False,), END_ACTION, within=session)
             except Exception as error:  # noqa: BLE001 - the action has already ended, or the group is unreachable
                 logger.debug("%r: the end of an action was not taken: %s", self._proxy_target, error)
             except BaseException:  # noqa: BLE001, S112 - see above
@@ -322,11 +322,11 @@ class Barrier(Proxy):
 
     def reset(self) -> None:
         """Return to the initial state. Current waiters get BrokenBarrierError."""
-        self._ask("reset", (), CHANGE_IN_TURN)
+        self._proxy_call("reset", (), CHANGE_IN_TURN)
 
     def abort(self) -> None:
         """Break the barrier: current and future waiters get BrokenBarrierError until it is reset."""
-        self._ask("abort", (), CHANGE_IN_TURN)
+        self._proxy_call("abort", (), CHANGE_IN_TURN)
 
     @property
     def parties(self) -> int:
@@ -336,14 +336,14 @@ class Barrier(Proxy):
     @property
     def n_waiting(self) -> int:
         """How many are waiting now."""
-        return int(self._ask("state", (), READ).value[1])
+        return int(self._proxy_call("state", (), READ).value[1])
 
     @property
     def broken(self) -> bool:
         """Whether it is broken."""
-        return bool(self._ask("state", (), READ).value[2])
+        return bool(self._proxy_call("state", (), READ).value[2])
 
     def __repr__(self) -> str:
-        state = self._peek("state")
+        state = self._proxy_peek("state")
         shown = "unknown" if state is None else "broken" if state[2] else f"waiters={state[1]}/{state[0]}"
         return self._proxy_repr(shown)

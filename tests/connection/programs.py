@@ -21,7 +21,7 @@ PRELUDE = """
 import atexit, os, signal, sys, threading, time
 from dthreading.connection import runtime
 from dthreading.errors import *
-from dthreading.session.calls import ACQUIRE, READ, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer, Target
+from dthreading.session.calls import ACQUIRE, CHANGE, READ, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer, Target
 from dthreading.wire.messages import Lifetime
 
 def target(name="orders"):

@@ -23,7 +23,7 @@ Work = Coroutine[Any, Any, Any]
 
 async def upgraded() -> None:
     """Until a group that was formed a moment ago has gone on to the machine version for which all this is promised."""
-    meet = asyncio.Barrier(1, name="upgraded")._question("meet", WAIT_BARRIER, 0)
+    meet = asyncio.Barrier(1, name="upgraded")._proxy_question("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
             await event_loops.ask(meet)
@@ -122,7 +122,7 @@ class Rounds:
         """No permit is gone, and none has come."""
         permits = asyncio.Semaphore(2, name=self._name)
         await self.crowd(permits, 2)
-        assert permits._read("value") == 2, "permits were lost, or made"
+        assert permits._proxy_read("value") == 2, "permits were lost, or made"
 
     def queue(self) -> Any:
         kind = self._luck.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
@@ -135,7 +135,7 @@ class Rounds:
             while True:
                 left.append(queue.get_nowait())
                 queue.task_done()
-        assert queue._read("state")[2] == 0, "join() would wait for ever"
+        assert queue._proxy_read("state")[2] == 0, "join() would wait for ever"
         return left
 
     async def items(self) -> None:
@@ -214,7 +214,9 @@ class Rounds:
         try:
             await asyncio.gather(self.struck([_awaiting(first)]), tell())
             await asyncio.gather(first, return_exceptions=True)
-            assert woken or condition._read("waiters") == 0, "a notification was spent on a waiter that was cancelled"
+            assert woken or condition._proxy_read("waiters") == 0, (
+                "a notification was spent on a waiter that was cancelled"
+            )
         finally:
             first.cancel()
             second.cancel()

@@ -278,7 +278,7 @@ def test_a_loop_that_is_closed_keeps_nothing(group):
     loop.set_exception_handler(lambda *_: None)
     for call in asyncio.Lock(name="early").acquire(), asyncio.Lock(name="late").acquire(), wait():
         loop.create_task(call)
-    while not theirs._peek("waiters"):
+    while not theirs._proxy_peek("waiters"):
         loop.run_until_complete(asyncio.sleep(0))
     early.release()
     group.catch_up()
@@ -297,7 +297,7 @@ async def test_a_waiter_that_is_thrown_away_releases_nobody_elses_hold():
             await condition.wait()
 
     waiter = wait()
-    while (future := waiter.send(None)) and not condition._read("waiters"):
+    while (future := waiter.send(None)) and not condition._proxy_read("waiters"):
         await asyncio.wait([future])
     async with condition:
         waiter.close()

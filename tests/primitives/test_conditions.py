@@ -170,7 +170,7 @@ def test_notify_of_nobody(n, background, until_waiting):
     condition, waiter = one_waits(background, until_waiting)
     with condition:
         condition.notify(n)
-        assert condition._peek("waiters") == 1
+        assert condition._proxy_peek("waiters") == 1
         condition.notify_all()
     assert waiter.result() is True
 
@@ -238,7 +238,7 @@ def test_a_lock_that_was_used_keeps_its_name(monkeypatch):
 def test_two_conditions_of_one_name_over_different_locks_are_refused():
     """The error names both."""
     first = dthreading.Condition(dthreading.Lock(name="one"), name="ready")
-    first._peek("waiters")
+    first._proxy_peek("waiters")
     condition = dthreading.Condition(dthreading.Lock(name="two"), name="ready")
     with pytest.raises(dthreading.ObjectMismatch, match=r"(?s)one.*two|two.*one"), condition:
         condition.notify()

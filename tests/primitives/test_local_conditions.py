@@ -139,7 +139,7 @@ def test_whoever_waits_local_is_notified_in_the_group(condition, inside, late_gr
         holder.result()
     assert not is_local(condition)
     assert not is_local(condition._lock)
-    assert copied._peek("waiters") == 3
+    assert copied._proxy_peek("waiters") == 3
     with copied:
         copied.notify()
     until(lambda: waiting.told)
@@ -161,7 +161,7 @@ def test_a_wait_goes_on_with_the_time_and_the_depth_that_it_had(late_group, back
     copied = copy.copy(condition)
     waiter.result()
     assert depths == [3]
-    assert copied._peek("waiters") == 0
+    assert copied._proxy_peek("waiters") == 0
     assert not copied.locked()
 
 
@@ -273,7 +273,7 @@ def test_an_interrupt_at_any_line_of_the_move_loses_nobody(condition, held, late
             moving.notify()
         until(lambda waiting=waiting: waiting.told)
         with copied:
-            assert copied._peek("waiters") == 1, place
+            assert copied._proxy_peek("waiters") == 1, place
             copied.notify()
         assert waiting.end() == [(0, True), (1, True)], place
     assert step > 30

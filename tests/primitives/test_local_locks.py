@@ -119,7 +119,7 @@ def test_an_rlock_moves_with_its_owner_and_depth(late_group, background):
 
 def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, monkeypatch):
     """The group's was taken for him, and given back. No record of that may let him in when somebody else has it."""
-    lock, ask = dthreading.RLock(), dthreading.RLock._ask
+    lock, ask = dthreading.RLock(), dthreading.RLock._proxy_call
     entered, leaving, left, moved = (threading.Event() for _ in range(4))
 
     def enter_twice():
@@ -140,7 +140,7 @@ def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, 
     thread = background(enter_twice)
     assert entered.wait(WAIT_S)
     with monkeypatch.context() as patch:
-        patch.setattr(dthreading.RLock, "_ask", late)
+        patch.setattr(dthreading.RLock, "_proxy_call", late)
         other = copy.copy(lock)
     with other:
         moved.set()

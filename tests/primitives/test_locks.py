@@ -353,7 +353,7 @@ def test_an_interrupt_at_any_line_of_the_end_of_with_leaves_one_level_of_an_rloc
 def test_an_interrupted_release_is_finished(kind):
     """Ctrl-C on the way of a release is raised, and the lock is free all the same."""
     lock = getattr(dthreading, kind)()
-    ask = proxy.Proxy._ask
+    ask = proxy.Proxy._proxy_call
     for after in (False, True):
         lock.acquire()
         interrupts = [True]
@@ -366,12 +366,12 @@ def test_an_interrupted_release_is_finished(kind):
                 raise KeyboardInterrupt
             return ask(self, operation, *arguments)
 
-        proxy.Proxy._ask = interrupted
+        proxy.Proxy._proxy_call = interrupted
         try:
             with pytest.raises(KeyboardInterrupt):
                 lock.release()
         finally:
-            proxy.Proxy._ask = ask
+            proxy.Proxy._proxy_call = ask
         assert not lock.locked()
         assert lock.fence is None
 
@@ -381,7 +381,7 @@ def test_an_interrupted_release_is_finished(kind):
 def test_a_release_that_is_interrupted_again_and_again_is_finished(kind, struck, monkeypatch):
     """Whoever wants a program to end presses Ctrl-C more than once, and the second comes while the first is seen to."""
     lock = getattr(dthreading, kind)()
-    ask = proxy.Proxy._ask
+    ask = proxy.Proxy._proxy_call
     hits = []
 
     def interrupted(self, *arguments):
@@ -399,7 +399,7 @@ def test_a_release_that_is_interrupted_again_and_again_is_finished(kind, struck,
         lock.acquire()
         hits[:] = script
         with monkeypatch.context() as patch:
-            patch.setattr(proxy.Proxy, "_ask", interrupted)
+            patch.setattr(proxy.Proxy, "_proxy_call", interrupted)
             with pytest.raises(struck):
                 lock.release()
         assert not lock.locked(), script
@@ -434,7 +434,7 @@ def test_an_interrupt_of_a_release_arrives_even_if_the_group_does_not_answer(loc
     now = iter(range(1000))
     with monkeypatch.context() as patch:
         patch.setattr(locks, "monotonic", lambda: next(now))
-        patch.setattr(proxy.Proxy, "_ask", interrupted)
+        patch.setattr(proxy.Proxy, "_proxy_call", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()
     assert next(now) < 100
@@ -600,7 +600,7 @@ def test_only_the_outermost_level_of_an_rlock_is_the_groups(group, monkeypatch):
     changed = dthreading.Condition(lock, name="changed")
     with lock:
         with monkeypatch.context() as alone:
-            alone.setattr(type(lock), "_ask", lambda *_, **__: pytest.fail("the group was asked"))
+            alone.setattr(type(lock), "_proxy_call", lambda *_, **__: pytest.fail("the group was asked"))
             assert lock.acquire()
             assert lock.acquire(False)
             with lock, dthreading.RLock(name="deep"):
@@ -694,7 +694,7 @@ def test_who_comes_in_the_middle_of_an_rlocks_release_has_it_by_the_groups_word_
     whether or not another handler has come before it was said.
     """
     lock = dthreading.RLock(name="left")
-    ask = proxy.Proxy._ask
+    ask = proxy.Proxy._proxy_call
     met = []
 
     def handler():
@@ -714,7 +714,7 @@ def test_who_comes_in_the_middle_of_an_rlocks_release_has_it_by_the_groups_word_
 
     lock.acquire()
     with monkeypatch.context() as patch:
-        patch.setattr(proxy.Proxy, "_ask", slow)
+        patch.setattr(proxy.Proxy, "_proxy_call", slow)
         getattr(lock, leave)()
     assert met == [True, False, True]
     assert not lock.locked()
@@ -724,19 +724,19 @@ def test_who_comes_in_the_middle_of_an_rlocks_release_has_it_by_the_groups_word_
 def test_what_a_handler_saw_of_an_acquire_that_is_undone_is_no_hold(other, monkeypatch):
     """It was granted, a signal handler took the RLock once more, and the next one raised: the grant is given back."""
     lock = dthreading.RLock(name="undone")
-    ask = proxy.Proxy._ask
+    ask = proxy.Proxy._proxy_call
 
     def struck(self, operation, *arguments, **options):
         fence, _ = ask(self, operation, *arguments, **options).value
         with monkeypatch.context() as patch:
-            patch.setattr(proxy.Proxy, "_ask", ask)
+            patch.setattr(proxy.Proxy, "_proxy_call", ask)
             with lock:
                 pass
         ask(self, "release", (fence, runtime.thread_token()), RELEASE)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(proxy.Proxy, "_ask", struck)
+        patch.setattr(proxy.Proxy, "_proxy_call", struck)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire()
     assert lock._recursion_count() == 0

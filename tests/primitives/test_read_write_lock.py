@@ -208,7 +208,7 @@ def test_a_writer_is_alone_while_it_moves(background):
         copy.copy(lock)
         for user in users:
             user.result()
-        assert lock._state() == (0, 0)
+        assert lock._proxy_status() == (0, 0)
 
 
 @SIDES
@@ -231,7 +231,7 @@ def test_an_interrupt_at_any_line_of_with_leaves_its_level(lock, background, sid
             own.release()
         own.acquire()
         place += struck_at(step + 1, partial(own.__exit__, None, None, None), files)  # its first line has no signal
-        assert len(lock._levels()) == depth, place
+        assert len(lock._held_levels()) == depth, place
         assert background(is_free).result() == (not depth), place
         if not place:
             break

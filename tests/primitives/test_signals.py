@@ -106,14 +106,14 @@ def test_an_interrupt_arrives_even_if_the_permit_cannot_be_given_back(monkeypatc
     """Ctrl-C just after the grant, and the group is away: the program asked to end must hear that, not the group."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
-    asked = type(semaphore)._ask
+    asked = type(semaphore)._proxy_call
 
     def ask(self, operation, *arguments, **more):
         if operation == "release":
             raise GroupUnreachable("no replica answered")
         return asked(self, operation, *arguments, **more)
 
-    monkeypatch.setattr(type(semaphore), "_ask", ask)
+    monkeypatch.setattr(type(semaphore), "_proxy_call", ask)
     files = {
         sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.with_statement")
     }
@@ -201,7 +201,7 @@ def test_a_release_that_could_not_be_said_is_the_same_when_it_is_said_again(grou
     semaphore = dthreading.Semaphore(1, name="slots")
     semaphore.acquire()
     with monkeypatch.context() as away:
-        away.setattr(type(semaphore), "_ask", lambda *_, **__: (_ for _ in ()).throw(GroupUnreachable("nobody")))
+        away.setattr(type(semaphore), "_proxy_call", lambda *_, **__: (_ for _ in ()).throw(GroupUnreachable("nobody")))
         with pytest.raises(GroupUnreachable):
             semaphore.release()
     group.lose(group.own)
@@ -307,7 +307,7 @@ def test_an_interrupt_anywhere_in_the_last_partys_wait_leaves_nobody_waiting_for
     """Whatever line of ours it hits: the barrier is as it was, or passed, or broken, and nobody acts for ever."""
     barrier = dthreading.Barrier(2, lambda: None, name="meet")
     files = {sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.proxy")}
-    asked = type(barrier)._ask
+    asked = type(barrier)._proxy_call
     strikes = []
 
     def ask(self, operation, *arguments, **more):
@@ -316,7 +316,7 @@ def test_an_interrupt_anywhere_in_the_last_partys_wait_leaves_nobody_waiting_for
             raise KeyboardInterrupt
         return asked(self, operation, *arguments, **more)
 
-    monkeypatch.setattr(type(barrier), "_ask", ask)
+    monkeypatch.setattr(type(barrier), "_proxy_call", ask)
     step = 0
     while True:
         step += 1
@@ -374,7 +374,7 @@ def test_what_may_have_happened_once_is_not_repeated(group, monkeypatch):
 
 
 def _target(proxy):
-    proxy._peek("value")
+    proxy._proxy_peek("value")
     target = proxy._proxy_target
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 

@@ -32,7 +32,7 @@ def by_reading(it: Any) -> Any:
     if hasattr(type(it), "fence"):
         assert it.fence is None or it.fence > 0
     else:
-        Proxy._ask(it, *it._proxy_probe, READ)
+        Proxy._proxy_call(it, *it._proxy_probe, READ)
     return it
 
 

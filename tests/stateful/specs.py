@@ -94,7 +94,7 @@ def within(name: str, method: str, *arguments: Any) -> Operation:
 
 def waiters(condition: Any) -> int:
     """How many wait to be notified."""
-    return len(condition._waiters) if hasattr(condition, "_waiters") else condition._peek("waiters")
+    return len(condition._waiters) if hasattr(condition, "_waiters") else condition._proxy_peek("waiters")
 
 
 def two_conditions(kind: str) -> Make:

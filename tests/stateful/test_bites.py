@@ -84,7 +84,7 @@ def forget_waiter(self: Ownable, waiter: Any) -> None:
 
 
 def leave_all_levels(self: dthreading.RLock, *_: Any) -> None:
-    self._free()
+    self._free_lock()
 
 
 def forget_depth(self: dthreading.Condition, timeout: float | None = None) -> bool:

@@ -163,7 +163,7 @@ class Watched:
 
     def _is_logged(self, session: int) -> bool:
         proxy = self.watched
-        was_read = isinstance(proxy, Local) or proxy._peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any read will do
+        was_read = isinstance(proxy, Local) or proxy._proxy_peek(proxy._proxy_probe[0]) is not None  # noqa: SLF001 - any read will do
         return was_read and runtime.client().session == session
 
     def _record(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:

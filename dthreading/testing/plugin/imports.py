@@ -50,6 +50,6 @@ class Imports:
             if not proxy._proxy_settled:
                 proxy._proxy_settle()
             ask: Any = getattr(
-                proxy, "_shared_ask", proxy._ask
+                proxy, "_shared_ask", proxy._proxy_call
             )  # an object of a user's class may have to add that first
             ask(*call)
