@@ -85,12 +85,7 @@ class World:
             for tool in TOOLS:
                 (home / "bin" / tool).symlink_to(shutil.which(tool))
             (home / "bin/python3").symlink_to(Path(sys.executable).resolve())
-            (home.parent / "passwd").write_text(f"root:*:0:0::{home}:/bin/sh\nsshd:*:999:999::/run/sshd:/bin/false\n")
-            settings = SETTINGS.format(keys=self.folder, home=home)
-            for part in ("session", "auth"):  # programs of their own since OpenSSH 9.8 and 10.0
-                if (path := UNPACKED / f"usr/lib/openssh/sshd-{part}").exists() and SSHD.startswith(str(UNPACKED)):
-                    settings += f"Sshd{part.title()}Path {path}\n"
-            (home.parent / "sshd_config").write_text(settings)
+            configure_sshd(home, SETTINGS.format(keys=self.folder, home=home))
             self.boot(name)
 
     def boot(self, name: str) -> None:
@@ -144,11 +139,24 @@ def _is_replicas(path: Path) -> bool:
     return bool({"data", "log", "__pycache__"} & {*path.parts})
 
 
-@contextlib.contextmanager
-def new_world() -> Iterator[World]:
+def configure_sshd(home: Path, settings: str) -> None:
+    """Writes the files that `BOOT` needs, beside the home folder."""
+    (home.parent / "passwd").write_text(f"root:*:0:0::{home}:/bin/sh\nsshd:*:999:999::/run/sshd:/bin/false\n")
+    for part in ("session", "auth"):  # programs of their own since OpenSSH 9.8 and 10.0
+        if (path := UNPACKED / f"usr/lib/openssh/sshd-{part}").exists() and SSHD.startswith(str(UNPACKED)):
+            settings += f"Sshd{part.title()}Path {path}\n"
+    (home.parent / "sshd_config").write_text(settings)
+
+
+def need_sshd() -> None:
     if SSHD is None or shutil.which("ssh") is None or os.geteuid() != 0:
         pytest.skip("it takes root, ssh and sshd (.ci/run fetches those)")
     need_machines()
+
+
+@contextlib.contextmanager
+def new_world() -> Iterator[World]:
+    need_sshd()
     # Not in /tmp, which may be in memory: `up` would refuse that.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, Network() as network:
         world = World(network, Path(folder))

@@ -4,8 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -15,10 +13,9 @@ import pytest
 
 from dthreading.testing.machines.real_hosts import read_hosts
 from tests.addresses import reserved
+from tests.remote.hosts import BOOT, SSHD, configure_sshd, need_sshd
 
 pytest_plugins = ["pytester"]
-
-SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin") or ""
 
 SETTINGS = """
 ListenAddress 127.0.0.1:{port}
@@ -53,16 +50,16 @@ def test_hosts_meet(worker_barrier, dthreading_group, tmp_path):
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[str]:
     """What is typed after `ssh` to get to this host."""
-    if not SSHD or not shutil.which("ssh-keygen"):
-        pytest.skip("there is no sshd on this machine (Debian: openssh-server)")
-    Path("/run/sshd").mkdir(exist_ok=True)
+    need_sshd()
+    (tmp_path / "home").mkdir()
     for name in ("host", "key"):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / name], check=True)
-    settings = tmp_path / "sshd_config"
     with contextlib.ExitStack() as stack:
         host, port = stack.enter_context(reserved()).split(":")
-        settings.write_text(SETTINGS.format(port=port, folder=tmp_path))
-        running = stack.enter_context(subprocess.Popen([SSHD, "-D", "-e", "-f", settings], stderr=subprocess.DEVNULL))
+        configure_sshd(tmp_path / "home", SETTINGS.format(port=port, folder=tmp_path))
+        boot = ["unshare", "--mount", "sh", "-c", BOOT.format(hidden="", sshd=SSHD), "sh", tmp_path]
+        running = stack.enter_context(subprocess.Popen(boot, stderr=subprocess.DEVNULL))
+        stack.callback(running.terminate)
         while True:
             try:
                 socket.create_connection((host, int(port))).close()
@@ -71,11 +68,9 @@ def server(tmp_path: Path) -> Iterator[str]:
                 assert running.poll() is None, "sshd did not start"
         me = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
         yield f"-F none -i {tmp_path}/key -p {port} {me} 127.0.0.1"
-        running.terminate()
 
 
 @pytest.mark.deep
-@pytest.mark.skipif(os.geteuid() != 0, reason="an sshd of one's own lets nobody else in")
 def test_the_same_tests_run_on_real_hosts(server: str, pytester: pytest.Pytester) -> None:
     hosts = "".join(f'[{name}]\nssh = "{server}"\naddress = "127.0.0.1"\n' for name in ("a", "b"))
     (pytester.path / "hosts.toml").write_text(hosts)
