@@ -195,7 +195,7 @@ class WatchedSide(Watched):
         return super()._record(target, operation, (*arguments, self.watched._writes), make)  # noqa: SLF001 - its side
 
     def _hold(self) -> Any:
-        level = self.watched._lock._levels()[-1]  # noqa: SLF001 - `fence` would share a private one
+        level = self.watched._lock._held_levels()[-1]  # noqa: SLF001 - `fence` would share a private one
         return level if level.fence else None
 
 
