@@ -25,7 +25,7 @@ AGAIN_US = 100_000
 ANSWER_US = 1_500_000
 """How long one replica may take; a person's socket waits longer, but most that are down refuse at once."""
 IN_VAIN_MAX = 12
-"""So many questions are asked in vain (`members.UNANSWERED_S`); then somebody looks where the members are by now."""
+"""So many questions are asked in vain (`members.TIMEOUT_S`); then somebody looks where the members are by now."""
 INTERRUPTED = 0.3
 """How many commands are interrupted, and given again."""
 
