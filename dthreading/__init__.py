@@ -66,7 +66,7 @@ from dthreading.errors import (
     TasksLost,
     WrongGroup,
 )
-from dthreading.wire.system import start_directory as _start_directory  # noqa: F401 - saves the working directory
+from dthreading.wire import start_directory as _start_directory  # noqa: F401 - saves the working directory
 
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.modules.lazy_import import loading
 from dthreading.wire.modules.module_names import of_run, readable
 from dthreading.wire.modules.project_root import above_packages, is_installed, marked, project_of
-from dthreading.wire.system.start_directory import STARTED_IN
+from dthreading.wire.start_directory import STARTED_IN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -18,7 +18,7 @@ from dthreading.commands.questions import NoAnswer, ask_all, failures_in, most_c
 from dthreading.connection import admin_client
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
 from dthreading.wire.backup_format import BackupChecker
-from dthreading.wire.system.platforms import BINARY
+from dthreading.wire.platforms import BINARY
 from dthreading.wire.system.private_files import chown_to_folder_owner
 
 __all__ = ["add_parser"]

@@ -21,7 +21,7 @@ from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED, make_certificate
 from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
 from dthreading.wire.auth.rights import CLIENT, OPERATOR
-from dthreading.wire.system.platforms import IS_POSIX
+from dthreading.wire.platforms import IS_POSIX
 
 __all__ = ["add_parser"]
 

@@ -34,7 +34,7 @@ from dthreading.session.lease import State
 from dthreading.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
 from dthreading.wire.messages import Status
 from dthreading.wire.modules.module_names import readable
-from dthreading.wire.system.platforms import IS_LINUX
+from dthreading.wire.platforms import IS_LINUX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -31,8 +31,8 @@ from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.group_ids import descends
 from dthreading.wire.modules.lazy_import import loading
+from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.system import dead_peers
-from dthreading.wire.system.platforms import POLLIN, POLLOUT
 from dthreading.wire.system.processes import fresh_nonce
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from typing import Final
 
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.modules.lazy_import import loading
-from dthreading.wire.system.platforms import IS_LINUX
+from dthreading.wire.platforms import IS_LINUX
 from dthreading.wire.system.private_files import home_folder, make_folders
 from dthreading.wire.system.text import absolute
 

@@ -27,7 +27,7 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
-from dthreading.wire.system.platforms import IS_POSIX, SO_COOKIE
+from dthreading.wire.platforms import IS_POSIX, SO_COOKIE
 from dthreading.wire.system.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:

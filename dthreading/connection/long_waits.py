@@ -17,7 +17,7 @@ from dthreading.connection.os_calls import Thread
 from dthreading.connection.thread_ids import thread_token
 from dthreading.errors import DThreadingError, NotAllowed
 from dthreading.session.calls import ACQUIRE
-from dthreading.wire.system.platforms import LOCK_WAIT_S
+from dthreading.wire.platforms import LOCK_WAIT_S
 
 if TYPE_CHECKING:
     from types import FrameType

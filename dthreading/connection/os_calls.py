@@ -19,7 +19,7 @@ import threading
 import time
 
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.system.platforms import POLLIN, POLLNVAL, POLLOUT, SLEEPLESS_CLOCK, duplicate
+from dthreading.wire.platforms import POLLIN, POLLNVAL, POLLOUT, SLEEPLESS_CLOCK, duplicate
 
 TYPE_CHECKING = False  # type checkers know this name; `typing` is slower than all other imports here
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from dthreading.connection.os_calls import poll as new_poll
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_signal_safe
 from dthreading.wire.messages import Message, Reply
-from dthreading.wire.system.platforms import POLLIN
+from dthreading.wire.platforms import POLLIN
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -33,7 +33,7 @@ from dthreading.connection.waker import Waker
 from dthreading.errors import GroupUnreachable
 from dthreading.session.calls import CallSession, PendingCall, Target
 from dthreading.session.core import ClientSession
-from dthreading.wire.system.platforms import POLLIN, POLLOUT
+from dthreading.wire.platforms import POLLIN, POLLOUT
 from dthreading.wire.system.processes import fresh_nonce
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ import weakref
 
 from dthreading.connection.os_calls import Pipe
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.system.platforms import IS_POSIX, POLLIN
+from dthreading.wire.platforms import IS_POSIX, POLLIN
 
 __all__ = ["Waker"]
 

@@ -127,8 +127,7 @@ def test_their_home_is_the_package(name):
 
 LIGHT = {
     "__future__", "fcntl", "select", "dthreading", "dthreading.connection", "dthreading.connection.os_calls",
-    "dthreading.errors", "dthreading.wire", "dthreading.wire.system",
-    "dthreading.wire.system.start_directory", "dthreading.wire.system.platforms",
+    "dthreading.errors", "dthreading.wire", "dthreading.wire.start_directory", "dthreading.wire.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 

@@ -290,7 +290,7 @@ def test_the_import_loads_next_to_nothing(start: Programs) -> None:
         import asyncio, sys
         before = set(sys.modules)
         import dthreading.asyncio
-        assert len(set(sys.modules) - before) <= 12, set(sys.modules) - before
+        assert len(set(sys.modules) - before) < 12, set(sys.modules) - before
         (lambda: dthreading.asyncio.Queue())()
         assert "dthreading.connection.client" not in sys.modules
     """

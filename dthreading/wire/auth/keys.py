@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.modules.lazy_import import loading
-from dthreading.wire.system.platforms import IS_POSIX
+from dthreading.wire.platforms import IS_POSIX
 from dthreading.wire.system.private_files import chown_to_folder_owner, home_folder, make_folders
 from dthreading.wire.system.text import text_of
 

@@ -13,7 +13,7 @@ import struct
 from typing import Final
 
 from dthreading.wire.auth.handshake import is_loopback
-from dthreading.wire.system.platforms import IS_LINUX
+from dthreading.wire.platforms import IS_LINUX
 
 __all__ = ["LOOK_S", "PROBE_S", "is_silent", "quiet_ms", "watch"]
 

@@ -11,7 +11,7 @@ import contextlib
 import os
 import stat
 
-from dthreading.wire.system.platforms import IS_POSIX
+from dthreading.wire.platforms import IS_POSIX
 
 __all__ = ["chown_to_folder_owner", "home_folder", "make_folders"]
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding
-from dthreading.wire.system.platforms import SO_NOSIGPIPE
+from dthreading.wire.platforms import SO_NOSIGPIPE
 
 __all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "to_unix"]
 
