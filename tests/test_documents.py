@@ -300,15 +300,19 @@ def test_exit_codes_are_the_servers() -> None:
 
 
 def test_each_error_has_its_row() -> None:
-    """With the built-in class that it can be caught as."""
+    """With the built-in class that it can be caught as, when it is raised, and what to do."""
     page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
-    root = dthreading.errors.DThreadingError
     errors = [
-        value for value in vars(dthreading.errors).values() if isinstance(value, type) and root in value.__bases__
+        value
+        for name in dthreading.errors.__all__
+        if isinstance(value := getattr(dthreading.errors, name), type)
+        and issubclass(value, dthreading.errors.DThreadingError)
+        and value is not dthreading.errors.DThreadingError
     ]
-    assert len(errors) > 10
-    shown = dict(re.findall(r"^\| `(\w+)` \| `(\w+)` \|", page, re.MULTILINE))
-    assert shown == {error.__name__: error.__bases__[-1].__name__ for error in errors}
+    expected = {error.__name__: error.__bases__[-1].__name__ for error in errors}
+    assert expected
+    assert dict(re.findall(r"^\| `(\w+)` \| `(\w+)` \| [^|]+ \| [^|]+ \|$", page, re.MULTILINE)) == expected
+    assert dict(re.findall(r"── (\w+) \((\w+)\)", dthreading.errors.__doc__ or "")) == expected
 
 
 # --- the pages themselves ------------------------------------------------------------------------------------------
