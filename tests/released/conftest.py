@@ -32,6 +32,12 @@ def released(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) ->
     return unpacked(revisions.RELEASES[request.param])
 
 
+@pytest.fixture(scope="session", params=["first", "second"])
+def release_0_1(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
+    """Each of the two releases that are numbered 0.1.0."""
+    return unpacked(revisions.RELEASES[request.param])
+
+
 @pytest.fixture(scope="session")
 def first_release(unpacked: Callable[[str], Path]) -> Path:
     """For what only that one does."""

@@ -18,6 +18,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 RELEASES: Final = {
     "first": "190cab75fd4ebd183b60c8db4cf3dfa4c3b0d400",
     "second": "b587be1da6f7b48b2af0b4cf4491ba73b9af2ee9",
+    "third": "d41bb0424ad5314c26f4877246e48e2f5f751ffd",
 }
 """Oldest first. Whoever wrote a program, data or a pickle with one finds that it works in every later one."""
 

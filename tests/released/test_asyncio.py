@@ -31,9 +31,9 @@ PROGRAM = """
 """
 
 
-def test_all_works_and_a_cancelled_party_breaks_its_barrier(released: Path, tmp_path: Path) -> None:
+def test_all_works_and_a_cancelled_party_breaks_its_barrier(release_0_1: Path, tmp_path: Path) -> None:
     """As docs/guarantees.md says of a group below machine version 3."""
-    with group(released, memory=True) as cluster:
+    with group(release_0_1, memory=True) as cluster:
         environment = cluster.client_environment() | revisions.environment(revisions.ROOT)
         with Programs(environment, tmp_path) as start:
             start(PROGRAM, DTHREADING_LEASE=120, DTHREADING_PATIENCE=240).ends(says=("first 0 [0, 1]", "True"))

@@ -18,8 +18,8 @@ PROGRAM = """
 """
 
 
-def test_a_program_hears_what_it_takes_and_goes_on(released: Path, tmp_path: Path) -> None:
-    with group(released, memory=True) as cluster:
+def test_a_program_hears_what_it_takes_and_goes_on(release_0_1: Path, tmp_path: Path) -> None:
+    with group(release_0_1, memory=True) as cluster:
         environment = cluster.client_environment() | revisions.environment(revisions.ROOT)
         with Programs(environment, tmp_path) as start:
             said = "ReadWriteLock 'prices': the group has this kind once all its replicas are of version 0.2.0 or later"

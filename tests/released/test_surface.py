@@ -22,6 +22,7 @@ from tests.test_documents import rows
 IMPORTED = (
     "dthreading",
     "dthreading.queue",
+    "dthreading.asyncio",
     "dthreading.errors",
     "dthreading.objects",
     "dthreading.objects.ready",

@@ -240,7 +240,10 @@ def test_a_released_program_recalls_a_kept_lock(released: Path, start: Callable[
 SNAPSHOTS_OFTEN = """
 import sys
 from replicas.cli import main
-from replicas.replica import snapshots
+try:
+    from replicas.replica import snapshot_policy as snapshots
+except ImportError:
+    from replicas.replica import snapshots
 snapshots.ENTRIES = 40
 sys.exit(main())
 """
