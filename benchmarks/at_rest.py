@@ -17,7 +17,7 @@ from benchmarks.crowd import Crowd, Member, Stream, lock, pump
 from benchmarks.footprint import PAST_SNAPSHOT, STREAMS
 from benchmarks.harness import Cluster, Options, Section, Side, Table, alternate, followers, group, percentile, pid_of
 from benchmarks.worker import Worker
-from dthreading.session.calls import CHANGE, READ, CallPolicy, Target
+from dthreading._client.session.calls import CHANGE, READ, CallPolicy, Target
 from dthreading.wire.messages import Lifetime
 
 RATIO_MAX = 1.05

@@ -18,8 +18,9 @@ from unittest import mock
 import dthreading
 from benchmarks.harness import Options, Section, group
 from benchmarks.procfs import cpu_s
-from dthreading import asyncio, config
-from dthreading.connection import runtime
+from dthreading import asyncio
+from dthreading._client.calls import runtime
+from dthreading._client.settings import config
 
 L = TypeVar("L")
 

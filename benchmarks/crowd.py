@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Self
 
-from dthreading.connection.link import Link
-from dthreading.connection.resolve import numeric
-from dthreading.session.calls import ACQUIRE, GET, PUT, RELEASE, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
-from dthreading.session.lease import State
+from dthreading._client.connection.link import Link
+from dthreading._client.discovery.resolve import numeric
+from dthreading._client.session.calls import ACQUIRE, GET, PUT, RELEASE, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.session.lease import State
 from dthreading.wire.auth.keys import Key
 from dthreading.wire.messages import Lifetime, Status
 from tests.server.cluster import Cluster

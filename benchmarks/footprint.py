@@ -12,7 +12,7 @@ from collections.abc import Callable
 from benchmarks import procfs
 from benchmarks.crowd import Crowd, Member, Stream, lock, pump
 from benchmarks.harness import Cluster, Options, Section, Table, followers, group, pid_of
-from dthreading.session.calls import ACQUIRE, READ
+from dthreading._client.session.calls import ACQUIRE, READ
 
 PAST_SNAPSHOT = 52_000
 """Commands after which every replica has made a snapshot: they make one each 50 000 entries, and less is added here."""

@@ -13,7 +13,7 @@ from benchmarks import procfs
 from benchmarks.crowd import Crowd, Member, lock
 from benchmarks.harness import Options, Section, Table, pid_of
 from benchmarks.worker import Worker
-from dthreading.session.calls import ACQUIRE
+from dthreading._client.session.calls import ACQUIRE
 from tests.server.cluster import Cluster, Node
 
 OBJECTS = 100_000

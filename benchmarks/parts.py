@@ -15,8 +15,8 @@ from collections import deque
 from typing import Any
 
 from benchmarks.harness import Options, Section, percentile
-from dthreading.session.calls import ACQUIRE, RELEASE, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, RELEASE, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import Call, Keepalive, Lifetime, Reply

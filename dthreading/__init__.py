@@ -1,20 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """`threading` for programs that run as many processes: `import dthreading as threading`.
 
-The manual came with the package: `dthreading docs`, typed in a shell, says where it lies.
+    import dthreading as threading
 
-A map of the package, in the order in which a call goes through it:
+    lock = threading.Lock()  # the same lock in every process that runs this file
+    with lock:
+        ...
 
-    primitives   Lock RLock ReadWriteLock Condition | Semaphore BoundedSemaphore Event Barrier: what users call
-    queue        Queue LifoQueue PriorityQueue SimpleQueue (`import dthreading.queue as queue`)
-    kinds        the table of all these
-    connection   how a call travels: the process's one client, its thread, its connection to a replica
-    session      the session with the group, without I/O: numbered calls, resending, the lease
-    wire         the messages and limits that clients and replicas share
-    config       every setting: `configure(servers=...)`
-    errors       the error tree
-    commands     the command line: `dthreading status`
-    testing      an in-process group for tests; a checker of histories
+Lock, RLock, ReadWriteLock, Condition, Semaphore, BoundedSemaphore, Event and Barrier are shared between processes if
+they are made at the top of a module or given a `name=`. `dthreading.queue` and `dthreading.asyncio` do the same for
+`queue` and `asyncio`. Nothing needs to be configured on one machine; for several, see `configure()`. Run
+`dthreading docs` in a shell to read the manual.
 
 All other public names are the standard library's own: Thread, Timer, local, current_thread, excepthook, and whatever
 the running version has. Importing this opens no socket and starts no thread; the first use of a primitive does.
@@ -47,7 +43,9 @@ from threading import (
     stack_size,
 )
 
-from dthreading.connection import os_calls as _os_calls  # noqa: F401 - saves system calls before they are patched
+from dthreading import _moved
+from dthreading._client.process import os_calls as _os_calls  # noqa: F401 - saves system calls before they are patched
+from dthreading._system import start_directory as _start_directory  # noqa: F401 - saves the working directory
 from dthreading.errors import (
     AmbiguousName,
     Deadlock,
@@ -66,7 +64,6 @@ from dthreading.errors import (
     TasksLost,
     WrongGroup,
 )
-from dthreading.wire import start_directory as _start_directory  # noqa: F401 - saves the working directory
 
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:
@@ -74,12 +71,12 @@ if TYPE_CHECKING:
     from threading import excepthook
     from typing import Any
 
-    from dthreading.config import configure
-    from dthreading.primitives.conditions import Condition
-    from dthreading.primitives.loader import PrivateNameWarning, delete
-    from dthreading.primitives.locks import Lock, RLock
-    from dthreading.primitives.read_write_lock import ReadWriteLock
-    from dthreading.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
+    from dthreading._client.loader import PrivateNameWarning, delete
+    from dthreading._client.primitives.conditions import Condition
+    from dthreading._client.primitives.locks import Lock, RLock
+    from dthreading._client.primitives.read_write_lock import ReadWriteLock
+    from dthreading._client.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
+    from dthreading._client.settings.config import configure
 
     if sys.version_info >= (3, 12):
         from threading import setprofile_all_threads as setprofile_all_threads
@@ -143,15 +140,12 @@ no signal handler or finalizer can use a lock in the middle of that import.
 
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
 
-_SUBMODULES = frozenset({"config", "naming", "primitives", "projects", "proxy", "session"})
-"""Submodules that are imported on first access as attributes."""
-
 
 def _load(name: str) -> Any:
     if name == "configure":
-        return _importlib.import_module(f"{__name__}.config").configure
-    loader = _importlib.import_module(f"{__name__}.primitives.loader")
-    kind = _importlib.import_module(f"{__name__}.kinds").KINDS.get(name)
+        return _importlib.import_module(f"{__name__}._client.settings.config").configure
+    loader = _importlib.import_module(f"{__name__}._client.loader")
+    kind = _importlib.import_module(f"{__name__}._client.kinds").KINDS.get(name)
     return getattr(loader, name) if kind is None else kind.load()
 
 
@@ -162,8 +156,8 @@ class _Module(_types.ModuleType):
         if name in _LAZY:
             value = globals()[name] = _load(name)
             return value
-        if name in _SUBMODULES:
-            return _importlib.import_module(f"{self.__name__}.{name}")
+        if name in _moved.FORMER_NAMES:
+            return _moved.submodule(name)
         if name.startswith("__") and name != "__excepthook__":
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         try:

@@ -3,7 +3,7 @@
 
 An item leaves this process as bytes (`wire.values`) and is kept by the servers; what comes out is equal to what was
 put, not identical with it. A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself. (A
-private queue hands out the very object until it is shared: see `primitives.local`.)
+private queue hands out the very object until it is shared: see `_client.proxies.local`.)
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from collections import deque
 from queue import Empty, Full
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from dthreading import config
-from dthreading.connection import runtime
-from dthreading.connection.notifier import logger
+from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of queues
+from dthreading._client.calls import runtime
+from dthreading._client.local.monitor import Moved, moved_to
+from dthreading._client.local.queues import LifoOrder, MonitoredQueue, SmallestFirst
+from dthreading._client.local.simple_queue import LineQueue
+from dthreading._client.primitives import queue_items as _items
+from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies.permits_and_tasks import Taking
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
+from dthreading._client.settings import config
 from dthreading.errors import ShutDown
-from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of queues
-from dthreading.primitives import queue_items as _items
-from dthreading.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
-from dthreading.primitives.local_monitor import Moved, moved_to
-from dthreading.primitives.local_queues import LifoOrder, MonitoredQueue, SmallestFirst
-from dthreading.primitives.local_simple_queue import LineQueue
-from dthreading.primitives.permits_and_tasks import Taking
-from dthreading.primitives.proxy import Proxy
-from dthreading.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading.wire.values import encode_item, priority_of
 
 if TYPE_CHECKING:

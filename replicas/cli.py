@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import dthreading
 import replicas
-from replicas.daemon.distribution import foreign_package, version
-from replicas.daemon.exits import ExitCode, FatalError
+from replicas.daemon.process.distribution import foreign_package, version
+from replicas.daemon.process.exits import ExitCode, FatalError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -56,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _serve(chosen: Options) -> int:
     from replicas.daemon import lifecycle  # noqa: PLC0415
-    from replicas.daemon.log_output import log  # noqa: PLC0415
+    from replicas.daemon.process.log_output import log  # noqa: PLC0415
 
     try:
         return lifecycle.run(chosen)
@@ -92,7 +92,7 @@ def _take_standard_descriptors() -> None:
 
 
 def _offline(chosen: Options) -> int:
-    from replicas.daemon.disk import offline  # noqa: PLC0415
+    from replicas.daemon import offline  # noqa: PLC0415
 
     try:
         offline.run(chosen)
@@ -105,7 +105,7 @@ def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, to_stdout: bool = Fa
     """Prints the reason to standard error. `to_stdout`: also for the program that started us, since standard error may
     be on a full disk.
     """
-    from replicas.daemon.log_output import say  # noqa: PLC0415
+    from replicas.daemon.process.log_output import say  # noqa: PLC0415
 
     if to_stdout:
         say(f"dthreading-server: {sentence}", sys.stdout)

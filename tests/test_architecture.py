@@ -25,7 +25,7 @@ PURE = (
     "replicas/machine/",
     "replicas/replica/",
     "replicas/database/",
-    "dthreading/session/",
+    "dthreading/_client/session/",
 )
 
 # What a pure module may not import: the clock, randomness, sockets, threads, and whatever brings them along.
@@ -48,63 +48,49 @@ HARMLESS = {
 
 # The arrows. A module of the first column may import, within our two packages, only what the second one names.
 # The most specific line counts. A name stands for the module and all below it, with "=" for the module alone.
+SHARED = ("dthreading.wire", "dthreading._system", "dthreading.errors")
+CLIENT_LAYERS = (
+    "local", "primitives", "proxies", "calls", "connection", "discovery", "naming", "process", "session", "settings",
+)  # fmt: skip
 ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.paxos": ("replicas.paxos",),
-    "replicas.classes": ("replicas.classes", "dthreading.wire", "dthreading.errors"),
-    "replicas.objects": ("replicas.objects", "replicas.classes.host_messages", "dthreading.wire", "dthreading.errors"),
-    "replicas.machine": (
-        "replicas.machine", "replicas.objects", "replicas.paxos.values", "dthreading.wire",
-        "dthreading.errors",
-    ),
+    "replicas.classes": ("replicas.classes", *SHARED),
+    "replicas.objects": ("replicas.objects", "replicas.classes.host_messages", *SHARED),
+    "replicas.machine": ("replicas.machine", "replicas.objects", "replicas.paxos.values", *SHARED),
     "replicas.replica": (
         "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.host_messages", "replicas.paxos",
-        "dthreading.wire",
-        "dthreading.errors",
+        *SHARED,
     ),
-    "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire"),
-    "replicas.storage": ("replicas.storage", "replicas.paxos", "dthreading.wire", "dthreading.errors"),
-    "replicas.naming": ("replicas.naming", "dthreading.wire"),  # a process that a replica tells what it knows
+    "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire", "dthreading._system"),
+    "replicas.storage": ("replicas.storage", "replicas.paxos", *SHARED),
+    # A process that a replica tells what it knows.
+    "replicas.dns": ("replicas.dns", "dthreading.wire", "dthreading._system"),
     "replicas.daemon": (
-        "=replicas", "replicas.daemon", "replicas.naming.view", "replicas.replica", "replicas.machine",
+        "=replicas", "replicas.daemon", "replicas.dns.view", "replicas.replica", "replicas.machine",
         "replicas.objects.machine_limits", "replicas.classes.host_messages", "replicas.paxos", "replicas.storage",
-        "replicas.database", "dthreading.wire", "dthreading.errors",
+        "replicas.database", *SHARED,
     ),
-    "replicas": ("replicas", "dthreading.wire", "dthreading.errors"),
+    "replicas": ("replicas", *SHARED),
     "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it
     "dthreading.errors": (),
-    "dthreading.kinds": (),
-    "dthreading.wire": ("dthreading.wire", "dthreading.errors"),
-    "dthreading.test_files": (),
-    "dthreading.test_runs": ("dthreading.test_files", "dthreading.wire"),
-    "dthreading.projects": ("dthreading.test_runs", "dthreading.wire"),
-    "dthreading.child_processes": ("dthreading.projects",),
-    "dthreading.setting_parsers": ("dthreading.wire",),
-    "dthreading.config": (
-        "dthreading.child_processes", "dthreading.setting_parsers", "dthreading.wire", "dthreading.errors",
-    ),
-    "dthreading.session": ("dthreading.session", "dthreading.wire", "dthreading.errors"),
-    "dthreading.connection": (
-        "dthreading.connection", "dthreading.session", "dthreading.config", "dthreading.wire", "dthreading.errors",
-    ),
-    "dthreading.primitives": (
-        "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.config",
-        "dthreading.projects", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
-    ),
-    "dthreading.objects": (
-        "dthreading.objects", "dthreading.primitives", "dthreading.connection", "dthreading.session",
-        "dthreading.config", "dthreading.wire", "dthreading.errors",
-    ),
-    "dthreading.queue": (
-        "dthreading.primitives", "dthreading.connection", "dthreading.session", "dthreading.config", "dthreading.wire",
-        "dthreading.errors",
-    ),
-    "dthreading.asyncio": (
-        "dthreading.asyncio", "dthreading.queue", "dthreading.primitives", "dthreading.connection",
-        "dthreading.session", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
-    ),
+    "dthreading._moved": (),
+    "dthreading._system": ("dthreading._system", "dthreading.errors"),
+    "dthreading.wire": SHARED,
+    "dthreading._client.kinds": (),
+    "dthreading._client.loader": ("dthreading._client",),
+    **{
+        f"dthreading._client.{layer}": (
+            *(f"dthreading._client.{lower}" for lower in CLIENT_LAYERS[index:]), "dthreading._client.kinds", *SHARED,
+        )
+        for index, layer in enumerate(CLIENT_LAYERS)
+    },
+    "dthreading._client.session": ("dthreading._client.session", *SHARED),
+    "dthreading.objects": ("dthreading.objects", "dthreading._client", *SHARED),
+    "dthreading.queue": ("dthreading._client", *SHARED),
+    "dthreading.asyncio": ("dthreading.asyncio", "dthreading.queue", "dthreading._client", *SHARED),
     "dthreading.commands": (
-        "=dthreading", "dthreading.commands", "dthreading.connection", "dthreading.config", "dthreading.projects",
-        "dthreading.session", "dthreading.kinds", "dthreading.wire", "dthreading.errors",
+        "=dthreading", "dthreading.commands", "dthreading._client.kinds",
+        *(f"dthreading._client.{layer}" for layer in CLIENT_LAYERS[CLIENT_LAYERS.index("calls") :]), *SHARED,
     ),
     "dthreading": ("dthreading",),
 }  # fmt: skip
@@ -334,6 +320,10 @@ def test_a_process_loads_what_it_needs(program: str) -> None:
     [
         "dthreading.wire.classes.marks:when",
         "dthreading.wire.classes.pickled:known",
+        "dthreading.wire.values:_global_named",
+        "dthreading.wire.raised:give",
+        "dthreading.asyncio.async_proxies:_revive",
+        "dthreading.objects.async_proxy:Awaited",
         "replicas.classes.images:_table",
         "replicas.classes.library:Count",
     ],

@@ -18,10 +18,10 @@ from pathlib import Path
 import pytest
 
 import dthreading.errors
-from dthreading import config
+from dthreading._client.settings import config
 from dthreading.wire import limits
 from replicas.daemon.settings import option_table, options
-from replicas.replica.shares import Shares
+from replicas.replica.clients.quota_limits import Shares
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "ARCHITECTURE.md")]
@@ -289,7 +289,7 @@ def test_each_variable_of_the_tests_is_in_the_contributors_page() -> None:
 
 def test_exit_codes_are_the_servers() -> None:
     """What a supervisor is told about an exit code is what the server means by it."""
-    from replicas.daemon.exits import EXIT_CODES_HELP
+    from replicas.daemon.process.exits import EXIT_CODES_HELP
 
     said = {number: meaning for number, meaning, _ in rows("operations.md", "Stopping and starting")}
     meant = dict(re.findall(r"^  (\d)  (.*)$", EXIT_CODES_HELP, re.MULTILINE))

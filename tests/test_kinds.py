@@ -5,8 +5,8 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.kinds import KINDS, Family
-from dthreading.primitives.proxy import local_class_of
+from dthreading._client.kinds import KINDS, Family
+from dthreading._client.proxies.proxy import local_class_of
 from dthreading.testing.history.models import MODELS
 from replicas import objects
 from replicas.objects.base import Replicated

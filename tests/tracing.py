@@ -12,9 +12,11 @@ import gc
 import linecache
 import sys
 from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
 from types import FrameType
 from typing import Any
 
+import dthreading
 from tests.mutants.planting import PLANTED
 
 
@@ -119,3 +121,13 @@ def times_dearer(prepare: Callable[[int], Callable[[], Any]], few: int, many: in
     """
     prepare(few)()
     return steps(prepare(many)) / steps(prepare(few))
+
+
+def local_files(*names: str) -> set[str]:
+    """The source files of private objects: their base, and the named modules of `_client.local`, or all of those."""
+    client = Path(dthreading.__file__).with_name("_client")
+    files = [client / "local" / f"{name}.py" for name in names] or [
+        *(path for path in (client / "local").glob("*.py") if path.stem != "forking"),
+        client / "proxies" / "local_classes.py",
+    ]
+    return {str(client / "proxies" / "local.py"), *map(str, files)}

@@ -68,7 +68,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
         cluster.leader()
         _warm_up()
         yield
-        from dthreading.connection import runtime
+        from dthreading._client.calls import runtime
 
         collect_all()
         runtime.client().close()
@@ -77,7 +77,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
     """Private objects stay in this process. Those of suites that are `shared` are the group's."""
-    from dthreading.primitives import proxy
+    from dthreading._client.proxies import proxy
 
     with mock.patch.dict(proxy.local_class_of, clear=getattr(request.cls, "shared", False)):
         yield

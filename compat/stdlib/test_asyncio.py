@@ -20,9 +20,9 @@ import pytest
 
 import dthreading.asyncio
 from compat.stdlib.ledger import ledger
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.session.calls import CHANGE, Question, Target
 from dthreading.asyncio import classes
-from dthreading.connection import event_loops, runtime
-from dthreading.session.calls import CHANGE, Question, Target
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:

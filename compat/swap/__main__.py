@@ -72,7 +72,7 @@ def leave_room() -> None:
 
 def close() -> None:
     """Ends the session, so that nothing of ours runs when the group stops."""
-    runtime = sys.modules.get("dthreading.connection.runtime")
+    runtime = sys.modules.get("dthreading._client.calls.runtime")
     if runtime is not None:
         runtime.client().close()
 

@@ -20,28 +20,28 @@ import types
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from dthreading import queue
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.kinds import KINDS
+from dthreading._client.primitives import queue_items
+from dthreading._client.primitives.read_write_lock import without_last
+from dthreading._client.primitives.signals import CHANGE_IN_TURN
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies.permits_and_tasks import PARENTS
+from dthreading._client.proxies.process_records import record_of
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Question
 from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, task_token
-from dthreading.connection import event_loops, runtime
-from dthreading.connection.notifier import logger
 from dthreading.errors import LockLost
-from dthreading.kinds import KINDS
-from dthreading.primitives import queue_items
-from dthreading.primitives.permits_and_tasks import PARENTS
-from dthreading.primitives.process_records import record_of
-from dthreading.primitives.read_write_lock import without_last
-from dthreading.primitives.signals import CHANGE_IN_TURN
-from dthreading.session import calls
-from dthreading.session.calls import Question
 from dthreading.wire.values import encode_item
 from dthreading.wire.vouchers import is_voucher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
-    from dthreading.connection.event_loops import SentCall
-    from dthreading.connection.thread_ids import Ticket
-    from dthreading.primitives.naming import Name
-    from dthreading.session.calls import Answer, CallPolicy, Target
+    from dthreading._client.calls.event_loops import SentCall
+    from dthreading._client.naming.names import Name
+    from dthreading._client.process.thread_ids import Ticket
+    from dthreading._client.session.calls import Answer, CallPolicy, Target
 
 __all__ = ["become", "proxy_for"]
 

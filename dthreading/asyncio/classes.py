@@ -16,9 +16,9 @@ import sys
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeVar
 
-from dthreading.primitives import naming
+from dthreading._client.naming import names
+from dthreading._system.modules.lazy_import import loading
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.modules.lazy_import import loading
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Iterable
@@ -56,7 +56,7 @@ class _Done:
 _DONE: Final = _Done()
 
 
-def _share(instance: _Shareable, named: naming.Name | None = None) -> None:
+def _share(instance: _Shareable, named: names.Name | None = None) -> None:
     with loading():
         from dthreading.asyncio import migration
     migration.share(instance, named)
@@ -87,18 +87,18 @@ class _Shareable:
             """The name under which the group knows it. A private one has none."""
             ...
 
-    def _proxy_choose_name(self, name: str | None) -> naming.Name | None:
+    def _proxy_choose_name(self, name: str | None) -> names.Name | None:
         """The name of the object whose constructor calls this. None: it is private."""
         if self._proxy_public is not None:  # as in `type(lock)()`
             self.__class__ = self._proxy_public
         if name is not None:
-            return naming.name_given(self, name, 1)
-        if "_proxy_kind" in vars(type(self)) and naming.private_site(2, self._proxy_kind) is not None:
+            return names.name_given(self, name, 1)
+        if "_proxy_kind" in vars(type(self)) and names.private_site(2, self._proxy_kind) is not None:
             return None
-        named = naming.name_for(self, type(self).__name__)
+        named = names.name_for(self, type(self).__name__)
         return None if named.lifetime is Lifetime.PRIVATE else named
 
-    def _proxy_init(self, named: naming.Name | None, *arguments: Any, **options: Any) -> bool:
+    def _proxy_init(self, named: names.Name | None, *arguments: Any, **options: Any) -> bool:
         """Shares the object if it has a name. Returns whether it is private, and so needs asyncio's constructor."""
         if named is None:
             self._proxy_arguments = arguments, options
@@ -107,7 +107,7 @@ class _Shareable:
         self._proxy_share_as(self._proxy_kind, named, *arguments, **options)
         return False
 
-    def _proxy_share_as(self, kind: str, named: naming.Name, *arguments: Any, **options: Any) -> None:
+    def _proxy_share_as(self, kind: str, named: names.Name, *arguments: Any, **options: Any) -> None:
         with loading():
             from dthreading.asyncio import async_proxies
         async_proxies.become(self, async_proxies.proxy_for(kind, named, *arguments, **options))
@@ -183,7 +183,7 @@ class ReadWriteLock(_Shareable):
             ...
 
     def __init__(self, *, name: str | None = None) -> None:
-        self._proxy_share_as(self._proxy_kind, self._proxy_choose_name(name) or naming.private_name(self._proxy_kind))
+        self._proxy_share_as(self._proxy_kind, self._proxy_choose_name(name) or names.private_name(self._proxy_kind))
 
 
 class Condition(_Shareable, asyncio.Condition):
@@ -221,7 +221,7 @@ class Condition(_Shareable, asyncio.Condition):
             if named is not None and lock._proxy_public is None:
                 _share(lock, named.of_lock())
             self._lock = lock
-            self._proxy_share_as("Condition", named or naming.private_name("Condition"), lock._proxy)
+            self._proxy_share_as("Condition", named or names.private_name("Condition"), lock._proxy)
 
     if TYPE_CHECKING:
 
@@ -447,6 +447,6 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
     ) -> None:
         named = self._proxy_choose_name(name)
         if named is None and key is not None:  # asyncio's has no `key`
-            named = naming.private_name("PriorityQueue")
+            named = names.private_name("PriorityQueue")
         if self._proxy_init(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):
             asyncio.Queue.__init__(self, maxsize)

@@ -16,14 +16,14 @@ import os
 from concurrent import futures
 from typing import TYPE_CHECKING, Any, Final
 
+from dthreading._client.calls import runtime
+from dthreading._client.calls.event_loops import running_loop
+from dthreading._client.naming.names import Name, private_name
+from dthreading._client.primitives import queue_items
+from dthreading._client.process.thread_ids import Ticket
+from dthreading._client.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
 from dthreading.asyncio import async_proxies
 from dthreading.asyncio.task_holds import NOBODY, Grant
-from dthreading.connection import runtime
-from dthreading.connection.event_loops import running_loop
-from dthreading.connection.thread_ids import Ticket
-from dthreading.primitives import queue_items
-from dthreading.primitives.naming import Name, private_name
-from dthreading.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
 from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:

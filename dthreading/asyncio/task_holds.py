@@ -12,9 +12,9 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from dthreading.connection.event_loops import running_loop
-from dthreading.connection.thread_ids import Ticket, thread_token
-from dthreading.primitives.process_records import Record, is_own, outliving
+from dthreading._client.calls.event_loops import running_loop
+from dthreading._client.process.thread_ids import Ticket, thread_token
+from dthreading._client.proxies.process_records import Record, is_own, outliving
 
 __all__ = ["NOBODY", "Grant", "Grants", "new_ticket", "task_token"]
 

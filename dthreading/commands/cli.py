@@ -9,28 +9,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from dthreading import __version__
-from dthreading.commands import (
-    backup,
-    delete,
-    docs,
-    grant,
-    lock,
-    locks,
-    members,
-    objects,
-    page,
-    release,
-    secret,
-    sessions,
-    status,
-    top,
-    up,
-    why,
-)
+from dthreading._system.completion import add_completion
+from dthreading.commands import docs, lock
 from dthreading.commands.failures import Failed
+from dthreading.commands.manage import backup, delete, grant, members, objects, release, secret, up
 from dthreading.commands.printing import print_error
+from dthreading.commands.show import locks, page, sessions, status, top, why
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.system.completion import add_completion
 
 __all__ = ["main", "make_parser"]
 

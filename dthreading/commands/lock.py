@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any, Final
 
 import dthreading
-from dthreading import config, projects
+from dthreading._client.calls import runtime
+from dthreading._client.session.calls import READ
+from dthreading._client.session.lease import State
+from dthreading._client.settings import config, projects
 from dthreading.commands.printing import print_error
-from dthreading.commands.questions import settings_of
-from dthreading.connection import runtime
+from dthreading.commands.queries import settings_of
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
-from dthreading.session.calls import READ
-from dthreading.session.lease import State
 
 __all__ = ["add_parser"]
 

@@ -9,13 +9,13 @@ import os
 import socket
 from typing import Any
 
+from dthreading._client.settings.config import Settings
+from dthreading._client.settings.projects import shown
+from dthreading._system.modules.module_names import readable
 from dthreading.commands.failures import Failed, Refused
 from dthreading.commands.printing import did_you_mean, escaped
-from dthreading.commands.questions import NoAnswer, ask_one, best_answer
-from dthreading.config import Settings
-from dthreading.projects import shown
+from dthreading.commands.queries import NoAnswer, ask_one, best_answer
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from dthreading.wire.modules.module_names import readable
 
 __all__ = [
     "add_name", "add_projects", "described", "find_one", "list_objects", "place_of", "send_order", "signature",

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Self
 
-from dthreading.wire.system import processes
+from dthreading._system import processes
 
 __all__ = ["Supervisor"]
 

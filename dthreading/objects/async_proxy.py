@@ -16,11 +16,11 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple
 
-from dthreading.connection import event_loops
-from dthreading.connection.notifier import logger
+from dthreading._client.calls import event_loops
+from dthreading._client.process.logger import logger
+from dthreading._client.session.calls import READ, Question
 from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
 from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
-from dthreading.session.calls import READ, Question
 
 __all__ = ["Awaited", "Caller"]
 

@@ -25,6 +25,8 @@ from inspect import unwrap
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType, UnionType
 from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, get_origin, is_typeddict
 
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._system.modules.module_names import module_name
 from dthreading.objects.source import (
     assigned_attributes,
     assigned_names,
@@ -39,12 +41,10 @@ from dthreading.objects.source import (
 )
 from dthreading.objects.stripped_source import SHARED, annotated, is_on_every_host, is_own, strip
 from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
-from dthreading.primitives.proxy import Proxy
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
 from dthreading.wire.classes.program import READY, Origin, Part, Program
 from dthreading.wire.classes.syntax_trees import Refusal, plain
-from dthreading.wire.modules.module_names import module_name
 
 __all__ = ["ForwardReference", "Packed", "pack", "plain_class"]
 

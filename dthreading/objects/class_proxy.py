@@ -13,22 +13,22 @@ from functools import cached_property
 from types import FunctionType, GenericAlias
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn
 
+from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of these objects
+from dthreading._client.naming.names import name_given
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import CALL, CALL_GUARDED, READ, Target
+from dthreading._system.modules.module_names import find_module
 from dthreading.errors import ClassMismatch
 from dthreading.objects import registration
 from dthreading.objects.bundler import PLAIN, ForwardReference
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
-from dthreading.primitives import loader as _loader  # noqa: F401 - makes forks know of these objects
-from dthreading.primitives.naming import name_given
-from dthreading.primitives.proxy import Proxy
-from dthreading.session.calls import CALL, CALL_GUARDED, READ, Target
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import is_public, signature_of
-from dthreading.wire.modules.module_names import find_module
 
 if TYPE_CHECKING:
-    from dthreading.primitives.lifetimes import Pin
-    from dthreading.session.calls import CallPolicy
+    from dthreading._client.proxies.lifetimes import Pin
+    from dthreading._client.session.calls import CallPolicy
 
 __all__ = ["Method", "Shared", "shared_class"]
 

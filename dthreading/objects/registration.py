@@ -11,11 +11,12 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading import config
-from dthreading.connection import admin_client, runtime
+from dthreading._client.calls import runtime
+from dthreading._client.discovery import admin_client
+from dthreading._client.settings import config
+from dthreading._system.modules.module_names import is_in_run, module_name
 from dthreading.errors import ClassMismatch, GroupUnreachable
 from dthreading.wire.classes.program import Origin
-from dthreading.wire.modules.module_names import is_in_run, module_name
 
 if TYPE_CHECKING:
     from dthreading.objects.class_info import ClassInfo

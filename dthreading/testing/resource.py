@@ -26,9 +26,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from dthreading.connection.thread_ids import thread_token
-from dthreading.primitives.holds import Holds
-from dthreading.primitives.process_records import outliving
+from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies.holds import Holds
+from dthreading._client.proxies.process_records import outliving
 from dthreading.testing.history.recorded import from_plain, to_plain
 from dthreading.testing.local import current_client
 from dthreading.testing.story import Event

@@ -24,11 +24,11 @@ from typing import Any, Final
 
 import msgpack
 
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.modules.main_module import MainModule, find_loaded, is_own_program
+from dthreading._system.modules.module_names import MAINS, find_module, module_name
+from dthreading._system.modules.project_root import is_installed
 from dthreading.errors import ProtocolError
-from dthreading.wire.modules.lazy_import import loading
-from dthreading.wire.modules.main_module import MainModule, find_loaded, is_own_program
-from dthreading.wire.modules.module_names import MAINS, find_module, module_name
-from dthreading.wire.modules.project_root import is_installed
 from dthreading.wire.raised import reduced, runs_code_on_load
 
 __all__ = ["dump", "global_named", "load"]
@@ -210,7 +210,7 @@ def _name_of_global(sentinel: object) -> tuple[str, str]:
     if known is not None and known[0] is sentinel and _lookup(known[1], known[2]) is sentinel:
         return known[1:]
     with loading():
-        from dthreading.wire.modules.dotted_names import dotted_name  # noqa: PLC0415 - few have sentinels
+        from dthreading._system.modules.dotted_names import dotted_name  # noqa: PLC0415 - few have sentinels
 
     found = dotted_name(sentinel)
     if found is None:

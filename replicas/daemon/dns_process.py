@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Supervises the process that keeps the group's DNS names (`replicas/naming`).
+"""Supervises the process that keeps the group's DNS names (`replicas/dns`).
 
 This binds the sockets, starts the process, sends it the members as the log has them, and restarts it when it dies.
 """
@@ -15,11 +15,11 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING, Final
 
-from replicas.daemon.log_output import log
+from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.sockets.listener import bind
-from replicas.naming.view import Node, View
+from replicas.dns.view import Node, View
 from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ BACKOFF_S_MAX: Final = 60.0
 """The longest pause. A process that has lived for longer resets the pause."""
 
 MAIN: Final = (
-    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); from replicas.naming.dns_main import main;"
+    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); from replicas.dns.dns_main import main;"
     " main(sys.argv[1:])"
 )
 """The child's program, which takes over our `sys.path`."""

@@ -10,14 +10,14 @@ import time
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.reports.worries import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, worries_of
 from replicas import __version__
 from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
-from replicas.daemon.garbage_collector import GarbageCollector
-from replicas.daemon.log_output import log, notify_supervisor
-from replicas.daemon.worry_log import WorryLog
+from replicas.daemon.problem_log import WorryLog
+from replicas.daemon.process.garbage_collector import GarbageCollector
+from replicas.daemon.process.log_output import log, notify_supervisor
 from replicas.paxos.consensus import Role
-from replicas.replica.queries import role_of
+from replicas.replica.admin.queries import role_of
 
 if TYPE_CHECKING:
     import asyncio

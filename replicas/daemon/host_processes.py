@@ -14,11 +14,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from replicas.classes.host_messages import BOARD, MAKING, READ_BYTES, Done, Failed, frame, frames
-from replicas.daemon.log_output import LogLimiter, log
-from replicas.daemon.memory_files import memory_file
+from replicas.daemon.process.log_output import LogLimiter, log
+from replicas.daemon.process.memory_files import memory_file
 
 if TYPE_CHECKING:
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
     from replicas.replica.core import Replica
 
 __all__ = ["METHOD_S_MAX", "Hosts"]

@@ -18,12 +18,12 @@ from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.disk.data_directory import exit_on_storage_error, open_storage
 from replicas.daemon.dns_process import DnsProcess
 from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
-from replicas.daemon.exits import ExitCode
 from replicas.daemon.health_check import HealthCheck
-from replicas.daemon.log_output import configure_logging, log, notify_supervisor
-from replicas.daemon.loop import Loop
 from replicas.daemon.metrics.endpoints import Monitoring
 from replicas.daemon.page.page_service import PageService
+from replicas.daemon.process.exits import ExitCode
+from replicas.daemon.process.log_output import configure_logging, log, notify_supervisor
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import listener

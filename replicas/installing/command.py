@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from dthreading._system.text import rows_of
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED
 from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
-from dthreading.wire.system.text import rows_of
-from replicas.daemon.exits import ExitCode, FatalError
+from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import for_rejoining

@@ -2,7 +2,7 @@
 """Answers operators' queries about the state: objects with their holders and waiters, sessions, and totals.
 
 Answers are plain values of bounded size. The state has no clock, so they give the `slot` or `fence` at which something
-began, and the replica turns that into an age (`replicas/replica/queries.py`).
+began, and the replica turns that into an age (`replicas/replica/admin/queries.py`).
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dthreading.wire import messages
 from dthreading.wire.codec import TAGS, Codec
-from replicas.objects.user_object import Ran
+from replicas.objects.kinds.user_object import Ran
 
 __all__ = [
     "Admit",

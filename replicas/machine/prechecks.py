@@ -9,7 +9,7 @@ from dthreading.wire import limits, messages
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 from dthreading.wire.messages import Call
 from replicas.objects import OPERATION_NAMES
-from replicas.objects.user_object import UserObject
+from replicas.objects.kinds.user_object import UserObject
 
 __all__ = ["refusal_reason"]
 

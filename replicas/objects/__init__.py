@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from replicas.objects.barrier import Barrier
 from replicas.objects.base import Replicated
-from replicas.objects.condition import Condition
-from replicas.objects.event import Event
-from replicas.objects.lock import Lock, RLock
-from replicas.objects.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
-from replicas.objects.read_write_lock import ReadWriteLock
-from replicas.objects.semaphore import BoundedSemaphore, Semaphore
-from replicas.objects.user_object import UserObject
+from replicas.objects.kinds.barrier import Barrier
+from replicas.objects.kinds.condition import Condition
+from replicas.objects.kinds.event import Event
+from replicas.objects.kinds.lock import Lock, RLock
+from replicas.objects.kinds.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
+from replicas.objects.kinds.read_write_lock import ReadWriteLock
+from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
+from replicas.objects.kinds.user_object import UserObject
 
 __all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]
 

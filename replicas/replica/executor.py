@@ -16,8 +16,8 @@ from dthreading.wire.limits import COMMAND_BYTES_MAX
 from replicas.classes.host_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Tag
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
+from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of
 from replicas.objects.machine_limits import HOSTS_SINCE
-from replicas.objects.user_object import Ran, UserObject, is_at_guard, key_of
 from replicas.replica.timers import Timers
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from dthreading.wire.system.private_files import chown_to_folder_owner, make_folders
+from dthreading._system.private_files import chown_to_folder_owner, make_folders
 from replicas.storage.direct import DirectWriter, direct_writer
 from replicas.storage.files import StorageLocked, StorageRefused, advice
 

@@ -79,9 +79,9 @@ def test_the_bytecodes_of_a_command(threads: int) -> None:
     for one in found.values():
         assert one.commands == 8 * (threads or 1)
         assert one.counts.steps.total() > one.counts.calls.total() > 0
-    begin = "dthreading/session/core.py:ClientSession.begin"
+    begin = "dthreading/_client/session/core.py:ClientSession.begin"
     assert found["client"].counts.calls[begin] == found["client"].commands
-    acquire = found["leader"].counts.calls["replicas/objects/lock.py:Lock.acquire"]
+    acquire = found["leader"].counts.calls["replicas/objects/kinds/lock.py:Lock.acquire"]
     assert acquire == found["leader"].commands // 2
 
 

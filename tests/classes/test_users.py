@@ -16,10 +16,10 @@ from uuid import UUID
 import pytest
 
 import dthreading as threading
+from dthreading._client.session.calls import CALL
 from dthreading.objects import named, reset, within
 from dthreading.objects.bundler import plain_class
 from dthreading.objects.class_proxy import Method
-from dthreading.session.calls import CALL
 from dthreading.testing import local
 from tests.classes.bench import Plain, Replica, module_of, outcome_of
 from tests.connection.calling import until

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from dthreading._system import processes
 from dthreading.wire.auth.keys import make_keys
-from dthreading.wire.system import processes
 from tests.commands.typed import TIMEOUT_S, run
 from tests.server.cluster import ROOT, Cluster
 from tests.system.programs import home_of_a_user, without_a_group

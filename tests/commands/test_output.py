@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.commands.printing import print_table
-from dthreading.wire.reports.listing import by_urgency
+from dthreading.wire.admin.listing import by_urgency
 
 
 def test_one_long_name_does_not_push_all_others_aside(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from typing import Any
 
-from dthreading.commands.diagnosis import worries
+from dthreading.commands.show.diagnosis import worries
 from tests.commands.typed import run
 from tests.server.cluster import Cluster
 

@@ -9,13 +9,13 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from dthreading.session.calls import Target
+from dthreading._client.session.calls import Target
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from client_fake import Fake
 
-    from dthreading.connection.client import Client
+    from dthreading._client.calls.client import Client
 
 __all__ = ["Caller", "said", "target", "until"]
 

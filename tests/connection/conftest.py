@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection.client import Client
+from dthreading._client.calls.client import Client
+from dthreading._client.settings.config import Settings
 from tests.connection.programs import Program
 
 # The folder is no package (the tests are imported by path), so its helper is loaded by path as well.

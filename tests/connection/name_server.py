@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 import dns.name
 import dns.rrset
 
-from replicas.naming.responder import Responder
-from replicas.naming.zone import Zone
+from replicas.dns.responder import Responder
+from replicas.dns.zone import Zone
 
 Answering = Callable[[bytes], bytes | None]
 

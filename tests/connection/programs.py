@@ -19,9 +19,9 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 PRELUDE = """
 import atexit, os, signal, sys, threading, time
-from dthreading.connection import runtime
+from dthreading._client.connection import runtime
 from dthreading.errors import *
-from dthreading.session.calls import ACQUIRE, CHANGE, READ, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer, Target
+from dthreading._client.session.calls import ACQUIRE, CHANGE, READ, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer, Target
 from dthreading.wire.messages import Lifetime
 
 def target(name="orders"):

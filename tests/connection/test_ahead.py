@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.connection.client import Client, _tell_flags
-from dthreading.connection.link import NO_HURRY, NO_SIGNAL
-from dthreading.session.calls import CHANGE, READ
+from dthreading._client.calls.client import Client, _tell_flags
+from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL
+from dthreading._client.session.calls import CHANGE, READ
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Call, Keepalive
@@ -41,7 +41,7 @@ def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monk
     client.call(jobs, "echo", (), READ)
     assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "it is of another session"
     assert not client.tell(target("others"), "done", (), CHANGE, client.session), "nobody is attached to it"
-    monkeypatch.setattr("dthreading.connection.client.AHEAD_MAX", 0)
+    monkeypatch.setattr("dthreading._client.calls.client.AHEAD_MAX", 0)
     assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many are on their way"
     client.close()
     assert not client.tell(jobs, "done", (), CHANGE, client.session)

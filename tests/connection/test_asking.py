@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from client_fake import SECRET
 
-from dthreading.config import Settings
-from dthreading.connection import admin_client
+from dthreading._client.discovery import admin_client
+from dthreading._client.settings.config import Settings
 from dthreading.errors import GroupUnreachable, ProtocolError
 from dthreading.wire.auth.handshake import Acceptor, Binding
 from dthreading.wire.auth.keys import Keys

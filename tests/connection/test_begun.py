@@ -10,10 +10,10 @@ from collections.abc import Callable
 import pytest
 from client_fake import Fake
 
-import dthreading.connection.client
-from dthreading.connection.client import Client
+import dthreading._client.calls.client
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
 from dthreading.errors import GroupUnreachable
-from dthreading.session.calls import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
 from dthreading.wire.messages import Call
 from tests.connection.calling import Caller, said, target, until
 from tests.tracing import struck_at
@@ -49,7 +49,7 @@ def mix_call_slots(client: Client, fake: Fake) -> None:
 def test_many_are_on_their_way_at_one_time_and_come_in_order(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dthreading.connection.client, "TOGETHER_MAX", 4)
+    monkeypatch.setattr(dthreading._client.calls.client, "TOGETHER_MAX", 4)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 10)
@@ -74,7 +74,7 @@ def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: 
 
 
 def test_keepalives_do_not_wait_behind_a_megabyte(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dthreading.connection.client, "BYTES_MAX", 100)
+    monkeypatch.setattr(dthreading._client.calls.client, "BYTES_MAX", 100)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 50)
@@ -132,6 +132,6 @@ def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Clie
             place = struck_at(
                 step,
                 lambda: client.call_each(target(), "echo", [(1,), (2,)], PUT_NOWAIT),
-                {dthreading.connection.client.__file__},
+                {dthreading._client.calls.client.__file__},
             )
     assert step > 20

@@ -18,18 +18,9 @@ from typing import Any
 import pytest
 from client_fake import Fake, Leader, MoveOn, State
 
-from dthreading import config
-from dthreading.connection.client import Client
-from dthreading.connection.link import Link
-from dthreading.errors import (
-    GroupUnreachable,
-    LockLost,
-    NotAuthenticated,
-    ObjectGone,
-    OutcomeUnknown,
-    WrongGroup,
-)
-from dthreading.session.calls import (
+from dthreading._client.calls.client import Client
+from dthreading._client.connection.link import Link
+from dthreading._client.session.calls import (
     ACQUIRE,
     CHANGE,
     GET,
@@ -42,7 +33,16 @@ from dthreading.session.calls import (
     WAIT_CONDITION,
     Answer,
 )
-from dthreading.session.lease import State as SessionState
+from dthreading._client.session.lease import State as SessionState
+from dthreading._client.settings import config
+from dthreading.errors import (
+    GroupUnreachable,
+    LockLost,
+    NotAuthenticated,
+    ObjectGone,
+    OutcomeUnknown,
+    WrongGroup,
+)
 from dthreading.wire.messages import Attach, Call, Close, Detach, Ended, Keepalive, Open, Resume, Withdraw
 from tests.connection.calling import Caller, said, target, until
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading import config
+from dthreading._client.settings import config
 from dthreading.errors import WrongGroup
 
 

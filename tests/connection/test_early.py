@@ -10,9 +10,9 @@ from queue import SimpleQueue
 import pytest
 from client_fake import Fake
 
-from dthreading.config import Lost
-from dthreading.connection.client import Client
-from dthreading.session.calls import READ, RELEASE
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import READ, RELEASE
+from dthreading._client.settings.config import Lost
 from dthreading.wire.messages import Call, Close, CloseAtEnd, Reply, Status
 from tests.connection.calling import Caller, said, target, until
 

@@ -19,15 +19,15 @@ from typing import Any
 
 import pytest
 
-from dthreading import config
+from dthreading._client.connection.dialer import Dialer
+from dthreading._client.discovery import embedded, embedded_start
+from dthreading._client.discovery.admin_client import ask_any
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.session.calls import READ, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings import config
 from dthreading.commands import cli
-from dthreading.connection import embedded, embedded_start
-from dthreading.connection.admin_client import ask_any
-from dthreading.connection.dialer import Dialer
-from dthreading.connection.discovery import Finder
 from dthreading.errors import GroupUnreachable
-from dthreading.session.calls import READ, PendingCall, Target
-from dthreading.session.core import ClientSession
 from dthreading.wire.messages import Lifetime
 from tests.connection.calling import until
 
@@ -59,8 +59,8 @@ def replicas_in(path: Path) -> list[int]:
 
 PROGRAM = """
 import os, sys
-from dthreading.connection import runtime
-from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
+from dthreading._client.connection import runtime
+from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
 from dthreading.wire.messages import Lifetime
 lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
 client = runtime.client()
@@ -300,8 +300,8 @@ def test_a_killed_group_is_started_again_and_knows_all(home: Path) -> None:
     """It is durable: the client's session and its lock outlive `kill -9` of the replica."""
     one = program("""
         import os
-        from dthreading.connection import runtime
-        from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
+        from dthreading._client.connection import runtime
+        from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
         from dthreading.wire.messages import Lifetime
         lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
         client = runtime.client()

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.config import Lost
-from dthreading.connection import session_events
-from dthreading.connection.client import Client
-from dthreading.session.calls import ACQUIRE, READ, PendingCall
-from dthreading.session.core import ClientSession
+from dthreading._client.calls.client import Client
+from dthreading._client.connection import session_events
+from dthreading._client.session.calls import ACQUIRE, READ, PendingCall
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings.config import Lost
 from tests.connection.calling import target, until
 
 MakeClient = Callable[..., Client]

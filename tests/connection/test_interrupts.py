@@ -9,30 +9,30 @@ from collections.abc import Callable
 import pytest
 from client_fake import Fake
 
-import dthreading.connection.client
-import dthreading.connection.dialer
-import dthreading.connection.link
-import dthreading.connection.reader
-import dthreading.connection.service
-import dthreading.session.call_slots
-import dthreading.session.calls
-import dthreading.session.core
-from dthreading.connection.client import Client
-from dthreading.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
+import dthreading._client.calls.client
+import dthreading._client.connection.dialer
+import dthreading._client.connection.link
+import dthreading._client.connection.reader
+import dthreading._client.connection.service
+import dthreading._client.session.call_slots
+import dthreading._client.session.calls
+import dthreading._client.session.core
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
 from tests.connection.calling import target, until
 from tests.tracing import interrupted_at
 
 FILES = {
     module.__file__
     for module in (
-        dthreading.connection.client,
-        dthreading.connection.dialer,
-        dthreading.connection.link,
-        dthreading.connection.reader,
-        dthreading.connection.service,
-        dthreading.session.calls,
-        dthreading.session.core,
-        dthreading.session.call_slots,
+        dthreading._client.calls.client,
+        dthreading._client.connection.dialer,
+        dthreading._client.connection.link,
+        dthreading._client.connection.reader,
+        dthreading._client.connection.service,
+        dthreading._client.session.calls,
+        dthreading._client.session.core,
+        dthreading._client.session.call_slots,
     )
 }
 

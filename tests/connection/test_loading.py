@@ -17,7 +17,7 @@ def test_no_module_is_loaded_once_there_is_a_service_thread(run: Any) -> None:
 
 
 SAYS = """
-    from dthreading.connection.notifier import in_background, finish, logger
+    from dthreading._client.process.logger import in_background, finish, logger
     {loads}
     try:
         raise ValueError("by mistake")
@@ -47,7 +47,7 @@ def test_a_fork_waits_for_what_is_being_loaded(run: Any) -> None:
     """`ssl`, say, by the service thread: the child had an import that nobody ended, and waited for ever for its own."""
     program = run(
         """
-        from dthreading.wire.modules.lazy_import import loading
+        from dthreading._system.modules.lazy_import import loading
 
         begun, forks = threading.Event(), threading.Event()
 
@@ -90,7 +90,7 @@ def test_a_fork_whose_other_hook_waits_for_what_is_loaded_goes_on(run: Any) -> N
 
         os.register_at_fork(before=lambda: hook())
 
-        from dthreading.wire.modules.lazy_import import loading
+        from dthreading._system.modules.lazy_import import loading
 
         def load():
             with loading():

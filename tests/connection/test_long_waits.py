@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.config import Settings
-from dthreading.connection import long_waits, session_events
-from dthreading.connection.client import Client
-from dthreading.session.calls import ACQUIRE, READ, RELEASE
+from dthreading._client.calls.client import Client
+from dthreading._client.connection import long_waits, session_events
+from dthreading._client.session.calls import ACQUIRE, READ, RELEASE
+from dthreading._client.settings.config import Settings
 from tests.connection.calling import Caller, target, until
 from tests.server.cluster import Cluster
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection.group_check import GroupCheck
+from dthreading._client.discovery.group_check import GroupCheck
+from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Welcome
 
 

@@ -15,18 +15,12 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading.config import Settings
-from dthreading.connection import thread_ids
-from dthreading.connection.client import _AGAIN, Client
-from dthreading.connection.dialer import Dialer
-from dthreading.connection.discovery import Finder
-from dthreading.connection.service import Service
-from dthreading.errors import (
-    GroupUnreachable,
-    LockLost,
-    OutcomeUnknown,
-)
-from dthreading.session.calls import (
+from dthreading._client.calls.client import _AGAIN, Client
+from dthreading._client.connection.dialer import Dialer
+from dthreading._client.connection.service import Service
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.process import thread_ids
+from dthreading._client.session.calls import (
     ACQUIRE,
     CHANGE,
     END_ACTION,
@@ -42,8 +36,14 @@ from dthreading.session.calls import (
     CallPolicy,
     PendingCall,
 )
-from dthreading.session.lease import State as SessionState
-from dthreading.session.retry_policy import Deadline
+from dthreading._client.session.lease import State as SessionState
+from dthreading._client.session.retry_policy import Deadline
+from dthreading._client.settings.config import Settings
+from dthreading.errors import (
+    GroupUnreachable,
+    LockLost,
+    OutcomeUnknown,
+)
 from dthreading.wire.messages import Status
 from tests.connection.calling import target, until
 

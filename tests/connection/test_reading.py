@@ -19,16 +19,16 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-import dthreading.connection.link
-import dthreading.connection.reader
-import dthreading.connection.service
-import dthreading.session.calls
-from dthreading.connection import reader
-from dthreading.connection.client import Client
-from dthreading.connection.link import Link, ReadRole
+import dthreading._client.connection.link
+import dthreading._client.connection.reader
+import dthreading._client.connection.service
+import dthreading._client.session.calls
+from dthreading._client.calls.client import Client
+from dthreading._client.connection import reader
+from dthreading._client.connection.link import Link, ReadRole
+from dthreading._client.session.calls import ACQUIRE, READ, Target
+from dthreading._client.session.lease import State
 from dthreading.errors import GroupUnreachable
-from dthreading.session.calls import ACQUIRE, READ, Target
-from dthreading.session.lease import State
 from dthreading.wire import codec
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
@@ -41,10 +41,10 @@ MakeClient = Callable[..., Client]
 FILES = {
     module.__file__
     for module in (
-        dthreading.connection.link,
-        dthreading.connection.reader,
-        dthreading.connection.service,
-        dthreading.session.calls,
+        dthreading._client.connection.link,
+        dthreading._client.connection.reader,
+        dthreading._client.connection.service,
+        dthreading._client.session.calls,
     )
 }
 
@@ -321,7 +321,7 @@ def test_a_handler_whose_call_meets_the_write_of_another_thread_does_not_wait_fo
     """The writer takes its words along. The outer call has the role of reading and cannot use it, so it loses it there,
     too; nobody waits until the writer is thought stuck.
     """
-    monkeypatch.setattr(dthreading.connection.client, "STUCK_S", 1.0)
+    monkeypatch.setattr(dthreading._client.calls.client, "STUCK_S", 1.0)
     stuck: list[int] = []
     monkeypatch.setattr(Link, "check_stuck", lambda _, written: stuck.append(written))
     lock = target()
@@ -498,7 +498,7 @@ def test_a_call_inside_any_line_of_a_turn_is_answered(fake: Fake, make_client: M
     """As a signal handler or a finalizer may make it; the outer one is answered, too."""
     client, lock = make_client(fake, lease=LONG_S), target()
     reader.READ_S = 0.5
-    file = dthreading.connection.reader.__file__
+    file = dthreading._client.connection.reader.__file__
     step = 1
     for _ in range(400):
         leave_to_callers(client, lock)

@@ -15,14 +15,14 @@ from typing import Any
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection import name_servers, resolve
-from dthreading.connection.discovery import Finder
-from dthreading.connection.name_servers import NameServers, Service
-from dthreading.connection.resolve import Endpoint
+from dthreading._client.discovery import name_servers, resolve
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.discovery.name_servers import NameServers, Service
+from dthreading._client.discovery.resolve import Endpoint
+from dthreading._client.settings.config import Settings
+from dthreading._system.text import rows_of
 from dthreading.errors import GroupUnreachable, NotAuthenticated
 from dthreading.wire.auth.keys import Key
-from dthreading.wire.system.text import rows_of
 from tests.connection.name_server import name_server, records
 
 
@@ -391,7 +391,7 @@ def test_a_secret_that_no_descriptor_is_left_for_is_no_wrong_secret(
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     with monkeypatch.context() as patch:
-        patch.setattr("dthreading.connection.client_credentials.load_keys", read)
+        patch.setattr("dthreading._client.discovery.client_credentials.load_keys", read)
         with pytest.raises(GroupUnreachable, match="Too many open files"):
             finder.next(0.0)
     finder.failed(0.0)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.connection.server_rotation import AVOID_S, DELAY_MAX_S, Route
+from dthreading._client.discovery.server_rotation import AVOID_S, DELAY_MAX_S, Route
 
 
 def route(*servers: str) -> Route:

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection import service
-from dthreading.connection.service import Service
+from dthreading._client.connection import service
+from dthreading._client.connection.service import Service
+from dthreading._client.settings.config import Settings
 
 
 class Turns(Service):

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from client_fake import Fake, State
 
-from dthreading.connection.client import Client
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import ACQUIRE, READ
 from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError, WrongGroup
-from dthreading.session.calls import ACQUIRE, READ
 from dthreading.wire.messages import Close, Resume
 from tests.connection.calling import Caller, said, target, until
 from tests.connection.stranger import SORTS, Stranger

@@ -49,7 +49,7 @@ def test_whatever_a_test_has_replaced_callers_hear_of_it_or_do_not_notice(run: A
 def test_the_files_that_a_test_makes_up_are_not_ours(run: Any) -> None:
     """`mock_open` answers whoever asks the builtin, also for /proc."""
     program = run(f"""{SETTINGS}
-        from dthreading.wire.system import processes
+        from dthreading._system import processes
         with mock.patch("builtins.open", mock.mock_open(read_data="made up")):
             call(target(), "echo", (), READ)
             say(processes.find(os.getpid()).pid == os.getpid())
@@ -176,7 +176,7 @@ def test_a_program_that_closes_all_it_does_not_know_keeps_its_session(fake: Fake
 @pytest.mark.parametrize("sort", ["file", "socket"])
 def test_a_number_that_is_another_file_by_now_is_left_alone(run: Any, sort: str, cookie: object) -> None:
     program = run(f"""
-        from dthreading.connection import link
+        from dthreading._client.connection import link
         link.SO_COOKIE = {cookie}
         {NEIGHBOURS}
         files, pairs = [], []

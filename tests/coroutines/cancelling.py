@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from dthreading import asyncio
-from dthreading.connection import event_loops, runtime
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.session.calls import WAIT_BARRIER
 from dthreading.errors import DThreadingError
-from dthreading.session.calls import WAIT_BARRIER
 
 Work = Coroutine[Any, Any, Any]
 

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from dthreading.connection import event_loops
+from dthreading._client.calls import event_loops
+from dthreading._client.session.calls import CHANGE, Question
 from dthreading.errors import GroupUnreachable
-from dthreading.session.calls import CHANGE, Question
 
 
 def test_a_call_that_fails_while_the_process_ends_is_told_once_before_that(

@@ -7,7 +7,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio
-from dthreading.connection.thread_ids import locate
+from dthreading._client.process.thread_ids import locate
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Where
 

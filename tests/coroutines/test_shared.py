@@ -10,7 +10,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading import asyncio
-from dthreading.connection import session_events
+from dthreading._client.connection import session_events
 
 by_its_place = asyncio.Lock()
 

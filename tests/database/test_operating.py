@@ -19,7 +19,7 @@ from dthreading.wire.auth.keys import Key
 from dthreading.wire.group_ids import descends
 from replicas.daemon.database import saved_states, tables
 from replicas.daemon.database.tables import FORMAT, Tables
-from replicas.daemon.exits import FatalError
+from replicas.daemon.process.exits import FatalError
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits

@@ -13,10 +13,10 @@ from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects import KINDS
-from replicas.objects.barrier import ACTING, BROKEN, Barrier
-from replicas.objects.lock import Ownable
-from replicas.objects.queue import SimpleQueue
-from replicas.objects.semaphore import Semaphore
+from replicas.objects.kinds.barrier import ACTING, BROKEN, Barrier
+from replicas.objects.kinds.lock import Ownable
+from replicas.objects.kinds.queue import SimpleQueue
+from replicas.objects.kinds.semaphore import Semaphore
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 
 OBJECTS: list[tuple[str, str, tuple[object, ...]]] = [

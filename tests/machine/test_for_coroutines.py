@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.machine.core import Machine
-from replicas.objects import stores
+from replicas.objects.kinds import stores
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
 from tests.machine.harness import Bench, Client

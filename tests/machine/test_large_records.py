@@ -12,7 +12,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
 from replicas.machine.core import Machine
-from replicas.objects.condition import Condition
+from replicas.objects.kinds.condition import Condition
 from tests.machine.harness import Bench, Client
 
 
@@ -35,7 +35,7 @@ def test_a_priority_of_as_many_elements_as_a_frame_may_have_is_restored(bench: B
 def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if a record's array might have a thousandth of what it may."""
     monkeypatch.setattr("dthreading.wire.codec.ELEMENTS_MAX", 65)
-    monkeypatch.setattr("replicas.objects.condition.TOGETHER_MAX", 64, raising=False)
+    monkeypatch.setattr("replicas.objects.kinds.condition.TOGETHER_MAX", 64, raising=False)
 
 
 @pytest.mark.parametrize("size", [3, 63, 64, 600])

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded, LockLost, ShutDown, TasksLost
 from replicas.machine.core import Machine
-from replicas.objects.stores import BLOCK_MAX, Sorted
+from replicas.objects.kinds.stores import BLOCK_MAX, Sorted
 from tests.histories import histories
 from tests.machine.harness import PARKED, Bench, Client, Handle
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LimitExceeded, LockLost
-from replicas.objects import read_write_lock
+from replicas.objects.kinds import read_write_lock
 from tests.machine.test_for_coroutines import client
 
 READS, WRITES = False, True

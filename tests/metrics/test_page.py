@@ -8,7 +8,7 @@ import re
 
 import yaml
 
-from dthreading.wire.reports import worries
+from dthreading.wire.admin import problems
 from replicas.daemon.metrics.table import METRICS, PREFIX, Kind
 from tests.metrics.promql import selectors
 from tests.server.cluster import ROOT
@@ -32,10 +32,10 @@ def test_the_page_has_each_metric() -> None:
 
 def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
-    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in worries.Kind} <= {
+    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.Kind} <= {
         rule["expr"] for rule in group["rules"]
     }
-    assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in worries.Kind]
+    assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in problems.Kind]
 
 
 def test_queries_ask_for_what_is_served() -> None:

@@ -11,9 +11,9 @@ from http import HTTPStatus
 
 import pytest
 
-from replicas.daemon import http_server
-from replicas.daemon.http_server import HttpServer, Request, Response
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.loop import Loop
+from replicas.daemon.sockets import http_server
+from replicas.daemon.sockets.http_server import HttpServer, Request, Response
 
 Place = tuple[str, int]
 

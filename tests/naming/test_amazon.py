@@ -13,9 +13,9 @@ from botocore.awsrequest import AWSResponse
 from botocore.exceptions import ClientError
 from moto.server import ThreadedMotoServer
 
-from replicas.naming import route53
-from replicas.naming.view import Node, View
-from replicas.naming.zone import Zone, zone_of
+from replicas.dns import route53
+from replicas.dns.view import Node, View
+from replicas.dns.zone import Zone, zone_of
 from tests.server.cluster import Cluster
 
 DOMAIN = dns.name.from_text("locks.example.org")

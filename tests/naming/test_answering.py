@@ -14,10 +14,10 @@ import dns.rcode
 import pytest
 from dns.message import Message
 
-from dthreading.wire.system.text import is_numeric
-from replicas.naming.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
-from replicas.naming.view import Node, View
-from replicas.naming.zone import zone_of
+from dthreading._system.text import is_numeric
+from replicas.dns.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
+from replicas.dns.view import Node, View
+from replicas.dns.zone import zone_of
 
 DOMAIN = dns.name.from_text("locks.example.org")
 SERVICE = "_dthreading._tcp.locks.example.org"

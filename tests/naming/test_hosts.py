@@ -11,10 +11,10 @@ import dns.name
 import pytest
 from dns.rdatatype import RdataType
 
-from replicas.naming import addresses
-from replicas.naming.addresses import HostResolver
-from replicas.naming.view import Node, View
-from replicas.naming.zone import zone_of
+from replicas.dns import addresses
+from replicas.dns.addresses import HostResolver
+from replicas.dns.view import Node, View
+from replicas.dns.zone import zone_of
 
 ONE, TWO = Node(1, "one", 7450), Node(2, "two", 7450)
 

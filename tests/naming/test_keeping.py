@@ -10,10 +10,10 @@ from typing import Any
 import dns.name
 import pytest
 
-from replicas.naming import route53, route53_sync
-from replicas.naming.route53_sync import Route53Sync
-from replicas.naming.view import View
-from replicas.naming.zone import Zone
+from replicas.dns import route53, route53_sync
+from replicas.dns.route53_sync import Route53Sync
+from replicas.dns.view import View
+from replicas.dns.zone import Zone
 
 ZONE = Zone(dns.name.from_text("locks.example.org"), {})
 LED = View("1f2e", 1, (), leads=True)

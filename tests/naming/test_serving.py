@@ -54,7 +54,7 @@ def ports(node: Node) -> set[int]:
 def beside(cluster: Cluster) -> list[int]:
     """The processes that look after the names of this group."""
     parents = {node.process.pid for node in cluster.nodes if node.process is not None}
-    return [pid for pid in processes_with("replicas.naming", DOMAIN) if parent(pid) in parents]
+    return [pid for pid in processes_with("replicas.dns", DOMAIN) if parent(pid) in parents]
 
 
 def parent(pid: int) -> int:

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import time
 
-from dthreading import config
-from dthreading.connection.client import Client
-from dthreading.session.calls import READ, RELEASE, TRY_ACQUIRE, Target
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import READ, RELEASE, TRY_ACQUIRE, Target
+from dthreading._client.settings import config
 from dthreading.testing.groups import Group
 
 DELAY_S = 0.3

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading.primitives import proxy
+from dthreading._client.proxies import proxy
 from dthreading.testing import local
 
 WAIT_S = 30

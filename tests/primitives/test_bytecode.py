@@ -9,7 +9,7 @@ import textwrap
 
 import pytest
 
-from dthreading.primitives.bytecode import inside_loop, store_after
+from dthreading._client.naming.bytecode import inside_loop, store_after
 
 BLOCKS = (
     "if flag():\n{}\nelse:\n{}",

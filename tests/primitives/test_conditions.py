@@ -7,8 +7,9 @@ import threading
 import pytest
 
 import dthreading
+from dthreading._client.primitives import conditions, locks
+from dthreading._client.proxies import holds
 from dthreading.errors import AmbiguousName, LockLost
-from dthreading.primitives import conditions, holds, locks
 from dthreading.wire.messages import Lifetime
 from tests.tracing import interrupted_at
 
@@ -138,7 +139,7 @@ def test_the_time_of_wait_for_counts_from_the_first_wait(monkeypatch):
     def slow():
         clock[0] += 3
 
-    monkeypatch.setattr(dthreading.primitives.conditions, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(dthreading._client.primitives.conditions, "monotonic", lambda: clock[0])
     Recording().wait_for(slow, timeout=7)
     assert waits == [7, 2]
 

@@ -13,7 +13,7 @@ import time
 
 import pytest
 
-from dthreading.primitives.interpreter import (
+from dthreading._client.process.interpreter import (
     CO_OPTIMIZED,
     NOBODY,
     Decisions,

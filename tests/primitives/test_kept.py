@@ -7,14 +7,14 @@ import _thread
 import itertools
 from collections import deque
 
-from dthreading.config import Settings
-from dthreading.connection.client import Client
-from dthreading.primitives import kept_locks as module
-from dthreading.primitives.holds import Hold, Holds
-from dthreading.primitives.kept_locks import KeptLock
-from dthreading.primitives.lifetimes import Pin
-from dthreading.session.calls import Target
-from dthreading.session.core import ClientSession
+from dthreading._client.calls.client import Client
+from dthreading._client.primitives import kept_locks as module
+from dthreading._client.primitives.kept_locks import KeptLock
+from dthreading._client.proxies.holds import Hold, Holds
+from dthreading._client.proxies.lifetimes import Pin
+from dthreading._client.session.calls import Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Lifetime, Opened, Reply, Status
 from tests.tracing import calling_at
 

@@ -5,16 +5,14 @@ import ast
 import copy
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.primitives import local
-from tests.tracing import calling_at
+from tests.tracing import calling_at, local_files
 
-LOCAL_FILES = {str(path) for path in Path(local.__file__).parent.glob("local*.py")}
+LOCAL_FILES = local_files()
 
 
 def having(thing, method, *arguments):

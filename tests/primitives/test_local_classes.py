@@ -9,7 +9,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.primitives import local
+from dthreading._client.proxies import local
 
 MAKES = {
     "Lock": (dthreading.Lock,),

@@ -7,18 +7,16 @@ import random
 import signal
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
 import dthreading
-from dthreading.primitives import forking, local, local_conditions
-from tests.tracing import struck_at
+from dthreading._client.local import conditions as local_conditions
+from dthreading._client.local import forking
+from dthreading._client.proxies import local
+from tests.tracing import local_files, struck_at
 
-MOVING = {
-    str(Path(local.__file__).with_name(f"{name}.py"))
-    for name in ("local", "local_locks", "local_monitor", "local_conditions")
-}
+MOVING = local_files("locks", "monitor", "conditions")
 WAIT_S = 60
 OVER = {
     "its own": dthreading.Condition,

@@ -10,15 +10,15 @@ import sys
 import threading
 import time
 import weakref
-from pathlib import Path
 
 import pytest
 
 import dthreading
-from dthreading.primitives import local, local_locks
-from tests.tracing import calling_at, struck_at
+from dthreading._client.local import locks as local_locks
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files, struck_at
 
-MOVING = {str(Path(local.__file__).with_name(name)) for name in ("local.py", "local_locks.py")}
+MOVING = local_files("locks")
 WAIT_S = 60
 
 

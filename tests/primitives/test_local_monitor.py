@@ -5,20 +5,18 @@ import copy
 import random
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.primitives import local, local_monitor, local_queues
-from dthreading.primitives.naming import PrivateNameWarning
-from tests.tracing import struck_at
+from dthreading._client.local import monitor as local_monitor
+from dthreading._client.local import queues as local_queues
+from dthreading._client.naming.names import PrivateNameWarning
+from dthreading._client.proxies import local
+from tests.tracing import local_files, struck_at
 
-MOVING = {
-    str(Path(local.__file__).with_name(f"{name}.py"))
-    for name in ("local", "local_monitor", "local_signals", "local_queues", "local_simple_queue")
-}
+MOVING = local_files("monitor", "signals", "queues", "simple_queue")
 MAKES = {
     "Event": dthreading.Event,
     "Semaphore": lambda: dthreading.Semaphore(2),

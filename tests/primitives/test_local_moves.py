@@ -3,16 +3,16 @@
 
 import copy
 import types
-from pathlib import Path
 
 import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.primitives import forking, local
-from tests.tracing import calling_at
+from dthreading._client.local import forking
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files
 
-MOVING = {str(Path(local.__file__).with_name(name)) for name in ("local.py", "local_locks.py")}
+MOVING = local_files("locks")
 
 
 @pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)

@@ -10,17 +10,18 @@ import queue
 import threading
 import time
 from functools import partial
-from pathlib import Path
 
 import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading.primitives import forking, local, local_monitor
+from dthreading._client.local import forking
+from dthreading._client.local import monitor as local_monitor
+from dthreading._client.proxies import local
 from tests.primitives.conftest import WAIT_S
-from tests.tracing import calling_at
+from tests.tracing import calling_at, local_files
 
-LOCAL_FILES = {str(path) for path in Path(local.__file__).parent.glob("local*.py")}
+LOCAL_FILES = local_files()
 LINES = LOCAL_FILES | {threading.__file__, queue.__file__}
 TURN_S = 0.005
 """How long a thread stands still for another that may be waiting for it. Nothing is judged by that."""

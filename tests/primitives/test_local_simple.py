@@ -10,13 +10,14 @@ import sys
 import threading
 import time
 from fractions import Fraction
-from pathlib import Path
 
 import pytest
 
 import dthreading.queue
-from dthreading.primitives import local, local_queues, local_simple_queue
-from tests.tracing import calling_at, struck_at
+from dthreading._client.local import queues as local_queues
+from dthreading._client.local import simple_queue as local_simple_queue
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files, struck_at
 
 WAIT_S = 60
 
@@ -35,8 +36,7 @@ def emptied(line):
 @pytest.mark.parametrize("operation", ["put", "get", "move"])
 def test_a_put_may_come_at_any_line_of_another_call(operation, late_group):
     """By a finalizer or signal handler: all items come out, once each."""
-    names = ("local", "local_monitor", "local_simple_queue")
-    files = {str(Path(local.__file__).with_name(f"{name}.py")) for name in names}
+    files = local_files("monitor", "simple_queue")
     step, places = 0, ["somewhere"]
     while places:
         step, places = step + 1, []

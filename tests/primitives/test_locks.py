@@ -15,10 +15,11 @@ import weakref
 import pytest
 
 import dthreading
-from dthreading.connection import runtime
+from dthreading._client.calls import runtime
+from dthreading._client.primitives import locks, with_statement
+from dthreading._client.proxies import holds, lifetimes, process_records, proxy
+from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading.errors import LockLost, WrongGroup
-from dthreading.primitives import holds, lifetimes, locks, process_records, proxy, with_statement
-from dthreading.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from tests.tracing import interrupted_at, struck_at
 
 pytestmark = pytest.mark.usefixtures("group")
@@ -284,9 +285,9 @@ def test_an_interrupt_anywhere_in_enter_leaves_nothing_held(kind):
     lock.acquire()
     lock.release()
     names = (
-        "dthreading.primitives.locks",
-        "dthreading.primitives.with_statement",
-        "dthreading.primitives.holds",
+        "dthreading._client.primitives.locks",
+        "dthreading._client.primitives.with_statement",
+        "dthreading._client.proxies.holds",
     )
     files = {sys.modules[name].__file__ for name in names}
     step = 0

@@ -126,8 +126,8 @@ def test_their_home_is_the_package(name):
 
 
 LIGHT = {
-    "__future__", "fcntl", "select", "dthreading", "dthreading.connection", "dthreading.connection.os_calls",
-    "dthreading.errors", "dthreading.wire", "dthreading.wire.start_directory", "dthreading.wire.platforms",
+    "__future__", "fcntl", "select", "dthreading", "dthreading._client.connection", "dthreading._client.process.os_calls",
+    "dthreading.errors", "dthreading.wire", "dthreading._system.start_directory", "dthreading._system.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 
@@ -154,7 +154,7 @@ def test_an_import_is_light():
 
 def test_where_a_program_was_started_is_known_before_its_first_lock(tmp_path):
     """It may go elsewhere in between: what was typed in belongs to the folder that it was started in."""
-    ask = "import dthreading, os; os.chdir('/'); print(dthreading.projects.STARTED_IN)"
+    ask = "import dthreading, os; os.chdir('/'); print(dthreading._client.settings.projects.STARTED_IN)"
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{ask}"]
     done = subprocess.run(command, check=True, capture_output=True, text=True, cwd=tmp_path)
     assert done.stdout.strip() == str(tmp_path)
@@ -166,7 +166,7 @@ def test_clocks_are_those_of_the_import():
         import dthreading, time
         time.monotonic = time.sleep = None
         dthreading.Lock()
-        from dthreading.connection.os_calls import monotonic
+        from dthreading._client.process.os_calls import monotonic
         print(monotonic() > 0)
     """
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{textwrap.dedent(ask)}"]

@@ -17,9 +17,9 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading import config
+from dthreading._client.naming import names as naming
+from dthreading._client.settings import config
 from dthreading.errors import AmbiguousName
-from dthreading.primitives import naming
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 
@@ -48,7 +48,7 @@ def _nothing_taken(monkeypatch):
 
 
 def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
-    from dthreading.primitives import automatic_names
+    from dthreading._client.naming import automatic_names
 
     read = []
     monkeypatch.setattr(automatic_names, "store_after", lambda *place: read.append(place))
@@ -231,7 +231,7 @@ def test_a_folder_that_is_run_is_named_after_itself(tmp_path):
     folder = tmp_path / "till"
     folder.mkdir()
     (folder / "__main__.py").write_text(
-        "from dthreading.primitives import naming\n"
+        "from dthreading._client.primitives import naming\n"
         "class Thing:\n"
         "    def __init__(self): self.name = naming.name_for(self, 'Thing').text\n"
         "lock = Thing()\nprint(lock.name)\n"
@@ -364,9 +364,9 @@ def test_one_that_no_line_has_made_is_private_or_has_its_name(named):
 
 def test_a_signal_handler_makes_an_object_while_what_names_it_is_loaded(monkeypatch):
     """In the middle of an import nobody can wait for its end: the object is private, and nothing is said of it."""
-    begun = types.ModuleType("dthreading.primitives.automatic_names")
+    begun = types.ModuleType("dthreading._client.naming.automatic_names")
     monkeypatch.setitem(sys.modules, begun.__name__, begun)
-    monkeypatch.delattr("dthreading.primitives.automatic_names", raising=False)
+    monkeypatch.delattr("dthreading._client.naming.automatic_names", raising=False)
     made = run_module("made = Thing()")["made"]
     assert is_private(made)
     assert made.warning is None

@@ -8,10 +8,10 @@ import zipfile
 
 import pytest
 
-from dthreading import test_runs
-from dthreading.projects import Place, place_of
+from dthreading._client.settings import runner_process as test_runs
+from dthreading._client.settings.projects import Place, place_of
+from dthreading._system.modules.project_root import is_installed, project_of
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.modules.project_root import is_installed, project_of
 
 
 @pytest.fixture

@@ -17,8 +17,8 @@ import pytest
 
 import dthreading
 from dthreading import queue
+from dthreading._client.session.calls import GET, GET_NOWAIT, PUT, Target
 from dthreading.errors import ItemUnreadable, LockLost, OutcomeUnknown, TasksLost
-from dthreading.session.calls import GET, GET_NOWAIT, PUT, Target
 from dthreading.wire.values import decode_item, encode_item
 
 pytestmark = pytest.mark.usefixtures("group")

@@ -12,9 +12,10 @@ from itertools import count
 import pytest
 
 import dthreading
+from dthreading._client.local import read_write_lock as local_read_write_lock
+from dthreading._client.primitives import read_write_lock, with_statement
+from dthreading._client.proxies.local import Local
 from dthreading.errors import LockLost
-from dthreading.primitives import local_read_write_lock, read_write_lock, with_statement
-from dthreading.primitives.local import Local
 from tests.primitives.conftest import WAIT_S
 from tests.tracing import struck_at
 

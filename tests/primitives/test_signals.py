@@ -10,8 +10,8 @@ from fractions import Fraction
 import pytest
 
 import dthreading
+from dthreading._client.session.calls import ACQUIRE, Target
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.session.calls import ACQUIRE, Target
 from tests.tracing import interrupted_at
 
 pytestmark = pytest.mark.usefixtures("group")
@@ -115,7 +115,8 @@ def test_an_interrupt_arrives_even_if_the_permit_cannot_be_given_back(monkeypatc
 
     monkeypatch.setattr(type(semaphore), "_proxy_call", ask)
     files = {
-        sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.with_statement")
+        sys.modules[name].__file__
+        for name in ("dthreading._client.primitives.signals", "dthreading._client.primitives.with_statement")
     }
     step = struck = 0
     while True:
@@ -306,7 +307,10 @@ def test_an_interrupt_anywhere_in_the_last_partys_wait_leaves_nobody_waiting_for
 ):
     """Whatever line of ours it hits: the barrier is as it was, or passed, or broken, and nobody acts for ever."""
     barrier = dthreading.Barrier(2, lambda: None, name="meet")
-    files = {sys.modules[name].__file__ for name in ("dthreading.primitives.signals", "dthreading.primitives.proxy")}
+    files = {
+        sys.modules[name].__file__
+        for name in ("dthreading._client.primitives.signals", "dthreading._client.proxies.proxy")
+    }
     asked = type(barrier)._proxy_call
     strikes = []
 

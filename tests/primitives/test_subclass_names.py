@@ -10,9 +10,9 @@ import pytest
 
 import dthreading
 import dthreading.queue
+from dthreading._client.proxies.proxy import Proxy
 from dthreading.asyncio import async_proxies
 from dthreading.asyncio.async_proxies import Shared
-from dthreading.primitives.proxy import Proxy
 from dthreading.testing import local
 
 FOR_SUBCLASSES = {"_get", "_init", "_put", "_qsize", "_value", "_local"}

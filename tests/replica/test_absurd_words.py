@@ -13,7 +13,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
-from replicas.replica.known_peers import MET_MAX
+from replicas.replica.members.known_peers import MET_MAX
 from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.replica.ages import LOOK_MS, SAMPLES_MAX, Ages
+from replicas.replica.admin.ages import LOOK_MS, SAMPLES_MAX, Ages
 
 YEAR_MS = 365 * 86_400_000
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
-from replicas.replica.acknowledgements import HOLD_MS
+from replicas.replica.clients.acknowledgements import HOLD_MS
 from tests.replica.harness import TTL_MS, Group
 
 

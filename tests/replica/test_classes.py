@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from dthreading._system.nonces import marked
 from dthreading.objects.bundler import pack
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
-from dthreading.wire.nonces import marked
 from replicas.classes.host import Host
 from replicas.classes.host_messages import MAKING, Failed
 from replicas.classes.library import Clock

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from dthreading._system.nonces import marked
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
+from dthreading.wire.admin.problems import Kind, worries_of
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.nonces import marked
-from dthreading.wire.reports.worries import Kind, worries_of
 from replicas.machine import wait_graph
 from replicas.objects.machine_limits import MACHINE_VERSION
-from replicas.replica import deadlock_detector
+from replicas.replica.admin import deadlock_detector
 from replicas.replica.peer_messages import Blocked
 from tests.replica.harness import Group
 

@@ -9,8 +9,8 @@ import random
 import pytest
 
 from dthreading.wire.limits import FRAME_BYTES_MAX
-from replicas.replica.client_table import ClientTable
-from replicas.replica.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
 from replicas.replica.peer_messages import Forward, Missed, codec
 
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.replica.client_table import ClientTable
+from replicas.replica.clients.client_table import ClientTable
 
 
 def test_what_is_pending_keeps_its_order_and_ends_with_apply() -> None:

@@ -12,11 +12,11 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.log import link
 from replicas.paxos.messages import Accept, Chosen, Refuse
 from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member
-from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
-from replicas.replica.known_peers import LATER, REMOVED
+from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import LATER, REMOVED
+from replicas.replica.members.reconfiguration import PARTNER_MS, SILENT_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward
-from replicas.replica.reconfiguration import PARTNER_MS, SILENT_MS
 from tests.replica.harness import TTL_MS, Group
 
 

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dthreading.wire import messages as wire
-from replicas.replica.leader_duties import ENDED_AT_ONCE, LeaderDuties, PendingKeepalive
-from replicas.replica.leases import Leases
+from replicas.replica.leases.deadlines import Leases
+from replicas.replica.leases.leader_duties import ENDED_AT_ONCE, LeaderDuties, PendingKeepalive
 from tests.histories import histories
 from tests.replica.harness import TTL_MS, Group
 

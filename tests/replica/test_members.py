@@ -18,11 +18,11 @@ from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
 from replicas.paxos.values import Configuration, Member
-from replicas.replica import reconfiguration
-from replicas.replica.admission import Admission
-from replicas.replica.known_peers import LATER, REMOVED
+from replicas.replica.members import reconfiguration
+from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import LATER, REMOVED
+from replicas.replica.members.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, Learner
 from replicas.replica.peer_messages import Learning, SnapshotPart
-from replicas.replica.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, Learner
 from replicas.replica.snapshot_policy import SnapshotFetch
 from tests.replica.harness import Group
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading._system.nonces import nonce, process_in
 from dthreading.wire import messages as wire
-from dthreading.wire.nonces import nonce, process_in
-from replicas.replica.local_sessions import ELSEWHERE_MS
+from replicas.replica.leases.local_sessions import ELSEWHERE_MS
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Forward
 from tests.replica.harness import TTL_MS, Group

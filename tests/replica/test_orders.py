@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
-from replicas.objects.lock import Ownable
+from replicas.objects.kinds.lock import Ownable
 from tests.replica.harness import TTL_MS, Group
 
 HOLDER, FOLLOWER, OPERATOR = 1, 2, 9

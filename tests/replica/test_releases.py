@@ -12,7 +12,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
 from replicas.paxos.messages import Accept
 from replicas.replica import core
-from replicas.replica.early_releases import HOLD_MS, LATE_MS
+from replicas.replica.clients.early_releases import HOLD_MS, LATE_MS
 from tests.replica.harness import Group
 
 ANN, BOB = 7, 8

@@ -9,7 +9,7 @@ from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
 from replicas.paxos.consensus import Timing
 from replicas.paxos.values import Ballot
-from replicas.replica.forwarding import RETRY_MS
+from replicas.replica.clients.forwarding import RETRY_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
 from tests.replica.harness import TTL_MS, Group
 

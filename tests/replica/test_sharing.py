@@ -9,8 +9,8 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
-from replicas.replica.early_releases import HOLD_MS
-from replicas.replica.shares import Shares
+from replicas.replica.clients.early_releases import HOLD_MS
+from replicas.replica.clients.quota_limits import Shares
 from tests.replica.harness import Group
 
 ANN, BOB = 7, 8

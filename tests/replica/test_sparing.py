@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading._system.nonces import marked, nonce
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.nonces import marked, nonce
-from replicas.replica import grace_period
+from replicas.replica.leases import grace_period
 from tests.replica.harness import TTL_MS, Group
 
 

@@ -12,8 +12,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replicas.replica.client_table import ClientTable
-from replicas.replica.forwarding import Forwarding, Streams
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.forwarding import Forwarding, Streams
 from replicas.replica.output import KeepSnapshotPart
 from replicas.replica.peer_messages import Forward, SnapshotPart, SnapshotRequest
 from replicas.replica.snapshot_policy import PART_RETRY_MS, SnapshotFetch

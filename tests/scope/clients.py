@@ -12,8 +12,8 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from dthreading.session.calls import ACQUIRE, RELEASE, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status

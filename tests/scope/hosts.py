@@ -18,9 +18,9 @@ from replicas.machine.core import Machine
 from replicas.paxos.consensus import Output as PaxosOutput
 from replicas.paxos.consensus import Role
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot
+from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.core import Replica
-from replicas.replica.early_releases import EarlyReleases
-from replicas.replica.leases import Leases
+from replicas.replica.leases.deadlines import Leases
 from replicas.replica.peer_messages import Forward
 from tests.scope.clients import LOG_PLACE, REPLICA_PLACES, ClientProcess, Lapsed, LockScope, Said
 from tests.scope.oracle import Oracle, View

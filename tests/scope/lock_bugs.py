@@ -63,19 +63,19 @@ BUGS: Final = (
     ),
     Bug(
         "a client does not send its calls again",
-        "dthreading/session ClientSession.on_accepted",
+        "dthreading/_client/session ClientSession.on_accepted",
         {"false": "ordered"},
         LockScope(acquires=1, breaks=1),
     ),
     Bug(
         "a client forgets an undo that is on its way",
-        "dthreading/session ClientSession.undo",
+        "dthreading/_client/session ClientSession.undo",
         {"replaces": "undo call: self._call_slots.free.append(call_slot)"},
         LockScope(acquires=2, withdrawals=1, breaks=1),
     ),
     Bug(
         "an undo is not sent again",
-        "dthreading/session ClientSession.on_accepted",
+        "dthreading/_client/session ClientSession.on_accepted",
         {"replaces": "extend call_slot: call_slot in ordered or outbox.extend(resend_frames(self.id, call_slot))"},
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),

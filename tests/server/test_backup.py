@@ -15,8 +15,8 @@ from typing import cast
 import pytest
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.auth.rights import OPERATOR, Rights
-from dthreading.wire.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.messages import Answer, Call, Query, Reply
 from replicas.daemon.disk.backup_sender import Backups
 from replicas.daemon.disk.new_group import FENCE_LEAP, FENCES_PER_S, fence_floor

@@ -34,8 +34,8 @@ from dthreading.wire.messages import (
     Status,
     Welcome,
 )
-from replicas.daemon.log_output import LogLimiter
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.log_output import LogLimiter
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.sockets import clients as clients_module
 from replicas.daemon.sockets import connections as connections_module
 from replicas.daemon.sockets.clients import Clients

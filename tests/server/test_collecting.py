@@ -8,7 +8,7 @@ import sys
 
 SEARCHED = """
 import gc, sys, weakref
-from replicas.daemon.garbage_collector import PIECE, search
+from replicas.daemon.process.garbage_collector import PIECE, search
 
 class Node:
     def __init__(self, parent=None): self.parent, self.children = parent, []

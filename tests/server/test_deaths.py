@@ -12,9 +12,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.wire.system.processes import pid_space
-from replicas.daemon.loop import Loop
-from replicas.daemon.process_watch import ProcessWatch
+from dthreading._system.processes import pid_space
+from replicas.daemon.process.loop import Loop
+from replicas.daemon.process.process_watch import ProcessWatch
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_what_the_kernel_refuses_is_left_to_the_lease(monkeypatch: pytest.Monkey
 def test_numbers_of_another_container_mean_nothing() -> None:
     """It has a space of its own for them, whatever else it shares."""
     unshare = shutil.which("unshare")
-    ask = [sys.executable, "-c", "from dthreading.wire.system.processes import pid_space; print(pid_space())"]
+    ask = [sys.executable, "-c", "from dthreading._system.processes import pid_space; print(pid_space())"]
     if unshare is None or subprocess.run([unshare, "-Urpf", "true"], check=False, capture_output=True).returncode:
         pytest.skip("no namespaces can be made here")
     others = subprocess.run([unshare, "-Urpf", *ask], check=True, capture_output=True, text=True).stdout.strip()

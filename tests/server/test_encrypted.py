@@ -17,10 +17,10 @@ from typing import Any
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection import admin_client
-from dthreading.connection.client import Client
-from dthreading.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.calls.client import Client
+from dthreading._client.discovery import admin_client
+from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Lifetime
 from tests.server.cluster import Cluster
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from dthreading._system.modules.module_names import of_run
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.modules.module_names import of_run
 from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.machine import log_commands
 from replicas.machine.core import Machine

@@ -14,13 +14,13 @@ from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Answer, Welcome
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.daemon.sockets.streams import Server
 from replicas.daemon.startup.join_request import JoinRequest
-from replicas.replica import member_requests
+from replicas.replica.members import member_requests
 
 
 class Host:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from replicas.daemon.log_output import (
+from replicas.daemon.process.log_output import (
     LIMITED_BURST,
     LIMITED_PERIOD_S,
     LogLimiter,

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets import listener
 

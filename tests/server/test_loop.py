@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.sockets import streams
 from replicas.daemon.sockets.streams import Server, Stream, connect
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.memory_files import as_file
+from replicas.daemon.process.memory_files import as_file
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has paths for files in memory")

@@ -14,8 +14,8 @@ import pytest
 
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.messages import Welcome
-from replicas.daemon.log_output import LogLimiter
-from replicas.daemon.loop import Loop
+from replicas.daemon.process.log_output import LogLimiter
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import peers
 from replicas.daemon.sockets.clients import Clients
@@ -27,7 +27,7 @@ from replicas.daemon.sockets.streams import Server
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import Ballot, Configuration
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import REMOVED, PeerRefusal
+from replicas.replica.members.known_peers import REMOVED, PeerRefusal
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, codec
 
 SECRET = bytes(range(32))

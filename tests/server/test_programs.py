@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.wire.modules.module_names import of_run
-from dthreading.wire.system.processes import find
+from dthreading._system.modules.module_names import of_run
+from dthreading._system.processes import find
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 
 FORKS = """

@@ -26,7 +26,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.messages import Role
-from replicas.daemon.log_output import WAITING_MAX, _Handler, _Writer, log
+from replicas.daemon.process.log_output import WAITING_MAX, _Handler, _Writer, log
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.daemon.sockets import listener
 from tests.connection.calling import until

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from dthreading.wire.reports.worries import worries_of
-from replicas.daemon.worry_log import WorryLog
+from dthreading.wire.admin.problems import worries_of
+from replicas.daemon.problem_log import WorryLog
 
 MEMBERS = ("one:1", "two:1", "three:1")
 WELL = {"address": "one:1", "cluster": "g", "role": "follower", "leader": 2, "servers": MEMBERS, "in_reach": 3}

@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from dthreading.session.calls import ACQUIRE, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import (

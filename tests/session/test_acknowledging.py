@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.session.calls import GET, READ
+from dthreading._client.session.calls import GET, READ
 from dthreading.wire.messages import Acknowledge, Alive, Keepalive, Reply, Status
 from tests.session.test_session import TTL_S, opened, settled, target
 

@@ -7,10 +7,10 @@ from collections import deque
 
 import pytest
 
-from dthreading.session.calls import ACQUIRE, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._system.nonces import marked
 from dthreading.wire import messages as wire
-from dthreading.wire.nonces import marked
 
 NONCE = marked(bytes(16), 1, 16)
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall
 from dthreading.errors import ProtocolError
-from dthreading.session.calls import ACQUIRE, RELEASE, PendingCall
 from dthreading.wire.messages import Call, Ended, Reply, Status
 from tests.session.scripted import Script, opened, settled, target
 

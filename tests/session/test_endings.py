@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from dthreading.session import calls
-from dthreading.session.endings import OnLost
+from dthreading._client.session import calls
+from dthreading._client.session.endings import OnLost
 from tests.sim.checkers.promised import promises
 
 MANNERS: Final = {

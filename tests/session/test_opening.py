@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from dthreading.session.calls import ACQUIRE, CHANGE, GET, PendingCall
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PendingCall
+from dthreading._client.session.core import ClientSession
 from dthreading.wire.messages import (
     Acknowledge,
     Close,

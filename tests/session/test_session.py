@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.errors import LimitExceeded, NotAuthenticated
-from dthreading.session.calls import (
+from dthreading._client.session.calls import (
     ACQUIRE,
     CALL_GUARDED,
     CHANGE,
@@ -20,7 +19,8 @@ from dthreading.session.calls import (
     PendingCall,
     Target,
 )
-from dthreading.session.lease import State
+from dthreading._client.session.lease import State
+from dthreading.errors import LimitExceeded, NotAuthenticated
 from dthreading.wire import codec, limits
 from dthreading.wire.messages import (
     WITHDRAWN,
@@ -133,7 +133,7 @@ def test_calls_at_one_time_take_a_call_slot_each_and_the_last_returned_is_lent_f
 
 
 def test_there_is_a_limit_to_call_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dthreading.session.call_slots.LANES_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("dthreading._client.session.call_slots.LANES_PER_SESSION_MAX", 2)
     script = opened()
     orders = target()
     script.call(orders)

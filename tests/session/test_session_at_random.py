@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from dthreading.session.calls import ACQUIRE, CHANGE, GET, PUT_SIMPLE, RELEASE, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT_SIMPLE, RELEASE, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.framing import FrameDecoder

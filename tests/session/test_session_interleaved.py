@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two threads in one session: what the one does comes between any two lines of what the other does.
 
-The session's threads share no lock, so the order of its lines is all there is (`dthreading/session/core.py`): a call is
+The session's threads share no lock, so the order of its lines is all there is (`dthreading/_client/session/core.py`): a call is
 published before the way out is looked up, the way out is opened before the call slots are read, and a handle is there
 for others only when its attachment is on the way. No thread is started here: a tracer does the other's part at each
 line.
@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from dthreading.session.call_slots import CallSlots
-from dthreading.session.calls import ACQUIRE, PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session.call_slots import CallSlots
+from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status

@@ -11,10 +11,10 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from dthreading.config import PATIENCE_S
-from dthreading.session.calls import READ, RELEASE, PendingCall
-from dthreading.session.core import ClientSession
-from dthreading.session.retry_policy import Deadline, NextStep, when_late, when_lost
+from dthreading._client.session.calls import READ, RELEASE, PendingCall
+from dthreading._client.session.core import ClientSession
+from dthreading._client.session.retry_policy import Deadline, NextStep, when_late, when_lost
+from dthreading._client.settings.config import PATIENCE_S
 from dthreading.wire.messages import Status
 from tests.sim.dialing import Line
 from tests.sim.group import ConnectionEnded, ToClient

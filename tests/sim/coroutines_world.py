@@ -16,8 +16,8 @@ from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 from unittest import mock
 
+from dthreading._client.calls import event_loops
 from dthreading.asyncio import async_proxies
-from dthreading.connection import event_loops
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.coroutines.cancelling import Rounds
 from tests.sim import programs_world

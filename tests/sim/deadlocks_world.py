@@ -18,12 +18,14 @@ from typing import Any, Final, NamedTuple
 from unittest import mock
 
 import dthreading
+import dthreading._client.process.task_waits  # which a process loads late, and a bug may be planted in
 import dthreading.asyncio
-import dthreading.connection.task_waits  # which a process loads late, and a bug may be planted in
-from dthreading import config
-from dthreading.connection import deadlock_reports, long_waits, runtime, thread_ids
-from dthreading.primitives import locks, with_statement
-from dthreading.wire.nonces import marked
+from dthreading._client.calls import runtime
+from dthreading._client.connection import deadlock_reports, long_waits
+from dthreading._client.primitives import locks, with_statement
+from dthreading._client.process import thread_ids
+from dthreading._client.settings import config
+from dthreading._system.nonces import marked
 from replicas.replica.core import Replica
 from tests.sim import coroutines_world, processes, programs_world, strands
 from tests.sim.coroutines_world import CoroutinesWorld, run_loop

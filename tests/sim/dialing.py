@@ -14,12 +14,12 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from dthreading.connection.dialer import Dialer
-from dthreading.connection.server_rotation import Route
+from dthreading._client.connection.dialer import Dialer
+from dthreading._client.discovery.server_rotation import Route
+from dthreading._client.session.core import ClientSession
+from dthreading._system.nonces import RANDOM_BYTES, nonce
 from dthreading.errors import ProtocolError, from_wire
-from dthreading.session.core import ClientSession
 from dthreading.wire import codec, messages
-from dthreading.wire.nonces import RANDOM_BYTES, nonce
 from tests.sim.group import ConnectionEnded, ToClient, ToReplica
 from tests.sim.kernel import Kernel
 from tests.sim.network import Network

@@ -16,9 +16,9 @@ from replicas.machine.core import Machine
 from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.values import Configuration
-from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import Formation, FormationStatus
+from replicas.replica.members.admission import Admission
 from replicas.replica.output import (
     BeginSnapshot,
     FinishSnapshot,

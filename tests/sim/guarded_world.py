@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading.connection import dialer
+from dthreading._client.connection import dialer
 from dthreading.wire.auth.keys import Keys
 from replicas.daemon.sockets import clients, revocation
 from tests.sim.checkers.rights import SERVED_ON_US, GuardedWatch, Rightful

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading.connection.link import Link
+from dthreading._client.connection.link import Link
+from dthreading._client.session import calls
+from dthreading._client.session.core import ClientSession
 from dthreading.errors import DThreadingError, NotAllowed, NotAuthenticated
-from dthreading.session import calls
-from dthreading.session.core import ClientSession
 from dthreading.wire.auth.handshake import Binding, Connector, refusal
 from dthreading.wire.auth.keys import Key
 from dthreading.wire.messages import BoundChallenge, Lifetime, Message, Proof, Rejected, Role

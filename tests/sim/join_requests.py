@@ -12,7 +12,7 @@ from typing import Any
 
 from dthreading.wire import codec
 from dthreading.wire.messages import Answer, Query
-from replicas.replica.admission import Admission
+from replicas.replica.members.admission import Admission
 from replicas.replica.output import ReplicaOutput
 from tests.sim.group import ConnectionEnded, ToClient, ToReplica
 from tests.sim.host import Gone

@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading.connection import keep_protocol
+from dthreading._client.calls import keep_protocol
+from dthreading._client.primitives import kept_locks, locks, signals
+from dthreading._client.proxies import holds, process_records
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.primitives import holds, kept_locks, locks, process_records, signals
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.mutants.planting import PLANTED
 from tests.sim import programs_world

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.wire import messages as wire
 from replicas.daemon.sockets.introduction import Introduction, admit_peer
-from replicas.replica.admission import Admission
 from replicas.replica.core import Replica
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import LATER, REMOVED
+from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import LATER, REMOVED
 from replicas.replica.peer_messages import Learning
 from tests.sim.checkers.watched import WatchedProgram
 from tests.sim.forming import Forming

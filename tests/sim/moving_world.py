@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from replicas.machine.core import Machine
 from replicas.paxos.values import Member
-from replicas.replica import reconfiguration
 from replicas.replica.core import Replica
+from replicas.replica.members import reconfiguration
 from tests.sim.actions import steps_of
 from tests.sim.checkers.members import MEMBERS_MAX, NEAR_ENTRIES, MembersWatch, Newcomer
 from tests.sim.disk import SimulatedDisk

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
-from dthreading.connection import dialer, session_events
+from dthreading._client.connection import dialer, session_events
 from tests.sim import mishaps
 from tests.sim.plan import Mishap, Part, Plan
 from tests.sim.processes import Process

@@ -17,8 +17,8 @@ from tests.sim.programs import LOSSES, NEVER, Program
 from tests.sim.programs_world import ProgramsWorld
 
 if TYPE_CHECKING:
-    from dthreading.primitives.read_write_lock import Side
-    from dthreading.session.core import ClientSession
+    from dthreading._client.primitives.read_write_lock import Side
+    from dthreading._client.session.core import ClientSession
     from tests.sim.plan import Plan
     from tests.sim.processes import Process
     from tests.sim.workloads.base import Scene

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import PendingCall
+    from dthreading._client.session.calls import PendingCall
 
 __all__ = ["Gone", "Strand"]
 

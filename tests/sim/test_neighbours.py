@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from replicas.replica.core import Replica
-from replicas.replica.local_sessions import ELSEWHERE_MS
+from replicas.replica.leases.local_sessions import ELSEWHERE_MS
 from tests.sim.client import SimulatedClient
 from tests.sim.plan import Mishap, Part, Plan, drawn
 from tests.sim.running import MENU

@@ -18,9 +18,9 @@ from typing import Final
 import pytest
 
 import dthreading
-from dthreading.config import PATIENCE_S
+from dthreading._client.settings.config import PATIENCE_S
+from dthreading._system.nonces import RANDOM_BYTES, marked, nonce
 from dthreading.errors import LockLost
-from dthreading.wire.nonces import RANDOM_BYTES, marked, nonce
 from replicas.replica.core import Replica
 from tests.sim.plan import Mishap, Part, Plan
 from tests.sim.processes import Process

@@ -7,9 +7,9 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from dthreading.session.calls import ACQUIRE, READ, RELEASE, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
-from dthreading.session.retry_policy import Deadline
+from dthreading._client.session.calls import ACQUIRE, READ, RELEASE, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.session.retry_policy import Deadline
 
 __all__ = ["Ask", "Outcome", "Running", "Sleep", "Thread"]
 

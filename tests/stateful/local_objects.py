@@ -16,14 +16,8 @@ from types import SimpleNamespace
 from typing import Any, ClassVar
 from unittest import mock
 
-from dthreading.primitives import (
-    local,
-    local_conditions,
-    local_locks,
-    local_monitor,
-    local_signals,
-    local_simple_queue,
-)
+from dthreading._client.local import conditions, locks, monitor, signals, simple_queue
+from dthreading._client.proxies import local
 from tests.stateful.baton import Baton, BatonLock, FreeLock, Worker, current
 
 POLL_S = 1e6
@@ -76,7 +70,7 @@ class BatonRLock(BatonLock):
         return f"<owner={self._owner} count={self._count}>"
 
 
-class BatonWaiter(local_conditions.Waiter):
+class BatonWaiter(conditions.Waiter):
     """Who waits for a private condition, among workers."""
 
     latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
@@ -141,7 +135,7 @@ def _clock() -> float:
     return _monotonic() if worker is None or worker.baton is None else worker.baton.time()
 
 
-_monotonic = local_monitor.monotonic
+_monotonic = monitor.monotonic
 
 
 @contextmanager
@@ -154,18 +148,18 @@ def local_objects(baton: Baton) -> Iterator[None]:
         return BatonLock(baton) if ours else _thread.allocate_lock()
 
     sharing = BatonRLock(baton)
-    real_queue, real_signals = queue.threading, local_signals._threading
+    real_queue, real_signals = queue.threading, signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
         (local, {"sharing": sharing}),
-        (local_locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
-        (local_locks.LocalLock, {"_local_make": staticmethod(lock)}),
-        (local_locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
-        (local_monitor, {"sharing": sharing, "monotonic": _clock}),
-        (local_monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
-        (local_simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
-        (local_conditions, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
-        (local_conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": BatonWaiter}),
-        (local_signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
+        (locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
+        (locks.LocalLock, {"_local_make": staticmethod(lock)}),
+        (locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
+        (monitor, {"sharing": sharing, "monotonic": _clock}),
+        (monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
+        (simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
+        (conditions, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
+        (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": BatonWaiter}),
+        (signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
         (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),
     ]

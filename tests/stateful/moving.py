@@ -13,10 +13,10 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-from dthreading.primitives import forking
-from dthreading.primitives.local import Local
-from dthreading.primitives.proxy import Proxy
-from dthreading.session.calls import READ
+from dthreading._client.local import forking
+from dthreading._client.proxies.local import Local
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import READ
 from tests.stateful.baton import Worker
 from tests.stateful.duel import OURS, Duel, Make, Work
 from tests.stateful.local_objects import BatonWaiter, local_objects

@@ -13,13 +13,13 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
-import dthreading.primitives.conditions
-from dthreading import config
-from dthreading.connection import runtime
+import dthreading._client.primitives.conditions
+from dthreading._client.calls import runtime
+from dthreading._client.proxies import process_records
+from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.primitives import process_records
-from dthreading.session.calls import Answer, CallPolicy, PendingCall, Target
-from dthreading.session.core import ClientSession
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status
@@ -260,14 +260,14 @@ class Processes:
 def processes(baton: Baton, count: int) -> Iterator[Processes]:
     """So many processes with one group, while the context lasts; their clock is the baton's."""
     former = runtime._clients.pop(runtime._CLIENT, None)
-    real_clock = dthreading.primitives.conditions.monotonic
+    real_clock = dthreading._client.primitives.conditions.monotonic
     real_records = process_records._known
     try:
-        dthreading.primitives.conditions.monotonic = baton.time
+        dthreading._client.primitives.conditions.monotonic = baton.time
         yield (running := Processes(baton, count))
         running.end()
     finally:
-        dthreading.primitives.conditions.monotonic = real_clock
+        dthreading._client.primitives.conditions.monotonic = real_clock
         runtime._clients.pop(runtime._CLIENT, None)
         vars(process_records)["_known"] = real_records
         if former is None:

@@ -15,16 +15,16 @@ import pytest
 from hypothesis import Phase
 
 import dthreading
-from dthreading.connection import runtime
-from dthreading.session.core import ClientSession
-from replicas.objects.barrier import Barrier
+from dthreading._client.calls import runtime
+from dthreading._client.session.core import ClientSession
 from replicas.objects.base import Refused, Replicated
-from replicas.objects.condition import Condition
-from replicas.objects.event import Event
-from replicas.objects.lock import Lock, Ownable, RLock
-from replicas.objects.queue import LifoQueue, Queue, SimpleQueue
-from replicas.objects.semaphore import BoundedSemaphore, Semaphore
-from replicas.objects.stores import Sorted
+from replicas.objects.kinds.barrier import Barrier
+from replicas.objects.kinds.condition import Condition
+from replicas.objects.kinds.event import Event
+from replicas.objects.kinds.lock import Lock, Ownable, RLock
+from replicas.objects.kinds.queue import LifoQueue, Queue, SimpleQueue
+from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
+from replicas.objects.kinds.stores import Sorted
 from replicas.objects.wait_queue import WaitQueue
 from tests.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, barrier, conditions, queue, semaphore
 from tests.stateful.test_stateful import try_all

@@ -32,8 +32,8 @@ NEVER = "600"
 
 
 UNKNOWN = """
-    import dthreading.wire.system.processes
-    dthreading.wire.system.processes.pid_space = bytes
+    import dthreading._system.processes
+    dthreading._system.processes.pid_space = bytes
 """
 """Nobody can tell whose session it is, as where there is no /proc, or in another container."""
 

@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from dthreading import config
-from dthreading.commands import status
-from dthreading.commands.diagnosis import zone_warning
+from dthreading._client.settings import config
+from dthreading.commands.show import status
+from dthreading.commands.show.diagnosis import zone_warning
 from tests.server.cluster import ROOT, Cluster, Node
 from tests.system.programs import PATIENCE_S, Group, Programs
 

@@ -292,6 +292,6 @@ def test_the_import_loads_next_to_nothing(start: Programs) -> None:
         import dthreading.asyncio
         assert len(set(sys.modules) - before) < 12, set(sys.modules) - before
         (lambda: dthreading.asyncio.Queue())()
-        assert "dthreading.connection.client" not in sys.modules
+        assert "dthreading._client.calls.client" not in sys.modules
     """
     start.run(["-c", lines], **PATIENT).ends()

@@ -191,7 +191,7 @@ def test_a_child_whose_first_hook_uses_a_lock_speaks_for_itself(group: Group, st
     program = start(
         """
         import logging
-        from dthreading.connection import runtime
+        from dthreading._client.connection import runtime
         lock, other = threading.Lock(name="x"), threading.Lock(name="y")
         class Handler(logging.Handler):
             def _at_fork_reinit(self):

@@ -30,8 +30,8 @@ KEEPING = """
             lock.release()
 
     def never_idle():
-        from dthreading.connection import keep_protocol
-        from dthreading.primitives import kept_locks
+        from dthreading._client.connection import keep_protocol
+        from dthreading._client.primitives import kept_locks
         keep_protocol.IDLE_S = kept_locks.IDLE_S = 3600
 
     def until_in_line(lock, count):
@@ -281,8 +281,8 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         import itertools
-        from dthreading.connection import keep_protocol
-        from dthreading.primitives import holds, kept_locks, locks, process_records, signals
+        from dthreading._client.connection import keep_protocol
+        from dthreading._client.primitives import holds, kept_locks, locks, process_records, signals
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
@@ -311,7 +311,7 @@ def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str)
     """It speaks in a session of its own, and while it waits nobody would answer a recall."""
     program = start(
         keeping(f"""
-        from dthreading.connection import runtime
+        from dthreading._client.connection import runtime
         lock, done, client = threading.RLock(name="x"), threads.Event(), runtime.client()
         def finalizer(now):
             try:
@@ -563,7 +563,7 @@ def test_a_new_proxy_releases_what_another_has_acquired(start: Programs, make: s
     """And nothing of it stays on record, which would keep this thread out of the line for ever."""
     program = start(
         keeping(f"""
-        from dthreading.primitives.process_records import outliving
+        from dthreading._client.proxies.process_records import outliving
         never_idle()
         lock = threading.{make}(name="x")
         for acquire in (lock.acquire, lambda: hold_kept(lock)):
@@ -650,7 +650,7 @@ def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
     """Though the recall is late."""
     program = start(
         keeping("""
-        from dthreading.connection import runtime
+        from dthreading._client.connection import runtime
         never_idle()
         hold_kept(old := threading.Semaphore(name="x"))
         is_busy, is_done = threads.Event(), threads.Event()

@@ -69,7 +69,7 @@ def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
 def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> None:
     """Neither by a put that finds no room, nor by a get that is interrupted behind the last part."""
     program = """
-    from dthreading.primitives import queue_items
+    from dthreading._client.primitives import queue_items
     line = queue.Queue(1, name="images")
     line.put(image)
     try:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.system.private_files import chown_to_folder_owner, make_folders
+from dthreading._system.private_files import chown_to_folder_owner, make_folders
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 
@@ -86,7 +86,7 @@ sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
 
 def test_root_s_embedded_group_is_in_root_s_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root unpickles what stands in his group, so it is not the user's; and the user's place stays free for his own."""
-    where = "from dthreading.connection import embedded; print(embedded.directory())"
+    where = "from dthreading._client.connection import embedded; print(embedded.directory())"
     for state in ({}, {"XDG_STATE_HOME": str(home / ".state")}):
         place = run(where, home, **state)
         assert place.stdout.startswith(f"{Path('~root').expanduser()}/.local/state/dthreading/"), place.stderr

@@ -146,7 +146,7 @@ def test_a_mac_that_slept_believes_in_no_lease_that_is_over(system: str, start: 
             awake, slept = time.clock_gettime, [0]
             time.clock_gettime = lambda clock: awake(clock) + slept[0]
             import dthreading
-            from dthreading.connection import runtime
+            from dthreading._client.connection import runtime
             lock = dthreading.Lock(name="orders")
             lock.acquire()
             before = runtime.client()._clock()

@@ -10,7 +10,7 @@ def test_private_locks_need_no_group_for_a_fork(group: Group, start: Programs) -
     """A process of one thread has one at its fork, since CPython warns of others; then both sides share the locks."""
     program = start(
         """
-        from dthreading.connection import runtime
+        from dthreading._client.connection import runtime
         def main():
             free, used = threading.Lock(), threading.RLock()
             with used:

@@ -231,7 +231,7 @@ def test_a_worker_that_has_failed_releases_those_who_wait_for_it(pytester: pytes
     assert "this test waits for Event done, and the worker gw0 has failed it" in said
     assert "the worker gw0 has left it" in said
     assert "the worker gw0 has died in it" in said
-    assert "dthreading/primitives" not in said, "our frames are hidden"
+    assert "dthreading/_client" not in said, "our frames are hidden"
 
 
 MARKED = """

@@ -109,7 +109,7 @@ def test_grants_carry_their_fences(group):
 
 def test_a_lock_that_is_broken_is_found(group, monkeypatch):
     """The whole way: a replicated Lock that grants twice, real proxies, and the calls by name in the report."""
-    from replicas.objects.lock import Lock
+    from replicas.objects.kinds.lock import Lock
 
     def take_anyhow(self, session, thread, count):
         self.owner = None
@@ -158,7 +158,7 @@ def test_a_lost_session_is_noticed_by_what_it_raises(group):
     group.lose(group.own)
     other = group.client("another process")
     taken = history.invoke("another process", "orders", "acquire")
-    answer = other.call(lock.watched._proxy_target, "acquire", (True, 1), dthreading.session.calls.ACQUIRE)
+    answer = other.call(lock.watched._proxy_target, "acquire", (True, 1), dthreading._client.session.calls.ACQUIRE)
     history.returned(taken, answer.value)
     with pytest.raises(LockLost):
         lock.release()

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
+from dthreading._system.processes import find
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Machines, hosts
-from dthreading.wire.system.processes import find
 from tests.system.programs import until
 from tests.testing.runs import need_machines, run
 

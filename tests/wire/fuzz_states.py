@@ -11,9 +11,9 @@ import random
 from collections import deque
 from typing import Any, Final
 
+from dthreading._client.session.calls import ACQUIRE, GET, PUT, READ, RELEASE, WAIT_EVENT, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.errors import ProtocolError
-from dthreading.session.calls import ACQUIRE, GET, PUT, READ, RELEASE, WAIT_EVENT, PendingCall, Target
-from dthreading.session.core import ClientSession
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
 from dthreading.wire.framing import FrameDecoder

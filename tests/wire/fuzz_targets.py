@@ -14,12 +14,12 @@ from typing import Any, Final
 
 import msgpack
 
+from dthreading._system.modules import module_names
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
 from dthreading.wire import codec, limits, messages, values
 from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Acceptor, Binding, Connector
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.framing import FrameDecoder
-from dthreading.wire.modules import module_names
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.machine import log_commands
 from replicas.paxos.values import decode_ballot, decode_configuration, encode_configuration

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from dthreading.config import Settings
-from dthreading.connection.client import Client
-from dthreading.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.settings.config import Settings
 from dthreading.wire import messages as wire
 from tests.connection.fake import SECRET, Fake
 

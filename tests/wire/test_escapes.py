@@ -12,19 +12,19 @@ from typing import Any
 import msgpack
 import pytest
 
+from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.session.lease import State
 from dthreading.errors import LimitExceeded, ProtocolError
-from dthreading.session.calls import ACQUIRE, PendingCall, Target
-from dthreading.session.core import ClientSession
-from dthreading.session.lease import State
 from dthreading.wire import codec, limits, values
 from dthreading.wire import messages as wire
 from replicas.daemon.sockets import clients
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot, Configuration, Entry, Member, encode_ballot, encode_configuration
-from replicas.replica.client_table import ClientTable
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.forwarding import Forwarding
 from replicas.replica.formation import Formation, FormationStatus, Phase
-from replicas.replica.forwarding import Forwarding
 from replicas.replica.peer_messages import Forward, SnapshotPart, SnapshotRequest
 from replicas.replica.peer_messages import codec as peers
 from tests.replica.harness import Group

@@ -159,7 +159,7 @@ def test_a_replica_that_differs_is_noticed(monkeypatch: pytest.MonkeyPatch) -> N
 def test_an_absurd_word_that_is_let_in_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of these has ended a replica: more digits than Python reads, no address in the log, an error of 20 MB."""
     with monkeypatch.context() as planted:
-        planted.setattr("replicas.replica.member_requests.DIGITS_MAX", 10**9)
+        planted.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
         assert isinstance(found("absurd"), ValueError)
     with monkeypatch.context() as planted:
         planted.setattr(fuzz_absurd, "flaw_of_address", lambda query: "")
@@ -170,7 +170,7 @@ def test_an_absurd_word_that_is_let_in_is_found(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_session_that_lets_another_error_out_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    from dthreading.session import core
+    from dthreading._client.session import core
 
     monkeypatch.setattr(core, "check_reply", lambda reply: Status(reply.status))
     assert isinstance(found("servers"), ValueError)

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.connection.link import Link
-from dthreading.connection.resolve import Endpoint
+from dthreading._client.connection.link import Link
+from dthreading._client.discovery.resolve import Endpoint
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.handshake import Acceptor, Binding

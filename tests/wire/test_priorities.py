@@ -29,7 +29,7 @@ from dthreading.wire import codec, messages, priorities
 from dthreading.wire.limits import NESTING_MAX
 from dthreading.wire.priorities import priority_of
 from replicas.objects.base import Refused
-from replicas.objects.queue import PriorityQueue
+from replicas.objects.kinds.queue import PriorityQueue
 
 
 class Level(enum.Enum):

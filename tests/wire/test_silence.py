@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.system import dead_peers
+from dthreading.wire.sockets import dead_peers
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell")
 

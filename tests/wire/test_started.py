@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from dthreading.wire.modules.main_module import MainModule, find_loaded
+from dthreading._system.modules.main_module import MainModule, find_loaded
 
 
 @pytest.fixture

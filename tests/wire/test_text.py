@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.system.text import suggested_unix_address
+from dthreading._system.text import suggested_unix_address
 
 
 def test_a_path_is_shown_as_it_has_to_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,8 +23,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, Self
 
-from dthreading import config
-from dthreading.connection import admin_client
+from dthreading._client.discovery import admin_client
+from dthreading._client.settings import config
 from dthreading.errors import DThreadingError
 from dthreading.testing import NotHere
 from dthreading.testing.groups.reaper import Reaper

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
+from dthreading._system.modules.project_root import is_installed
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.pipes import close_pipes
-from dthreading.wire.modules.project_root import is_installed
 
 __all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "replica_environment"]
 

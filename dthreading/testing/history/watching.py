@@ -9,19 +9,19 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from dthreading.connection import runtime
+from dthreading._client.calls import runtime
+from dthreading._client.proxies.local import Local
+from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.objects.class_proxy import Shared
-from dthreading.primitives.local import Local
-from dthreading.primitives.proxy import Proxy
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
 
 if TYPE_CHECKING:
     from types import TracebackType
 
+    from dthreading._client.proxies.holds import Hold
     from dthreading.objects.class_proxy import Method
-    from dthreading.primitives.holds import Hold
     from dthreading.testing.history.recorded import Call
     from dthreading.testing.history.recording import Recording
 

@@ -7,12 +7,12 @@ import contextlib
 import threading
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dthreading import config
-from dthreading.connection.thread_ids import rename, thread_token
-from dthreading.connection.unused_objects import UnusedObjects
+from dthreading._client.connection.unused_objects import UnusedObjects
+from dthreading._client.process.thread_ids import rename, thread_token
+from dthreading._client.session.calls import Answer, CallPolicy, Question, Target
+from dthreading._client.session.endings import OnLost, loss
+from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable, from_wire
-from dthreading.session.calls import Answer, CallPolicy, Question, Target
-from dthreading.session.endings import OnLost, loss
 from dthreading.testing.local.current_client import CurrentClient
 from dthreading.testing.local.session import Call, Session
 from dthreading.wire import messages as wire

@@ -8,10 +8,10 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from dthreading.connection import runtime
+from dthreading._client.calls import runtime
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import Target
+    from dthreading._client.session.calls import Target
 
 __all__ = ["CurrentClient", "known_as"]
 

@@ -20,9 +20,9 @@ import queue
 import threading
 from typing import TYPE_CHECKING, Any
 
-from dthreading import config
-from dthreading.connection import runtime
-from dthreading.primitives import process_records
+from dthreading._client.calls import runtime
+from dthreading._client.proxies import process_records
+from dthreading._client.settings import config
 from dthreading.testing.local.class_host import Hosting
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock

@@ -7,7 +7,7 @@ import _thread
 import contextlib
 import itertools
 
-from dthreading.session.calls import CallPolicy, Target
+from dthreading._client.session.calls import CallPolicy, Target
 from dthreading.wire import messages as wire
 
 __all__ = ["Call", "Session"]

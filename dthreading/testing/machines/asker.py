@@ -11,7 +11,7 @@ import json
 import sys
 from typing import Any
 
-from dthreading import config
+from dthreading._client.settings import config
 from dthreading.testing.groups import ask_each
 
 

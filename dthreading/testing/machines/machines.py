@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, Self, overload
 
-from dthreading import config
+from dthreading._client.settings import config
 from dthreading.testing import NotHere, resource
 from dthreading.testing.groups import ask_each
 from dthreading.testing.groups.group import ANSWER_S

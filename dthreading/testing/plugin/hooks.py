@@ -16,6 +16,8 @@ from typing import Any, Final
 
 import pytest
 
+from dthreading._system.modules.module_names import of_run
+from dthreading._system.processes import find
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import MachineGroup
@@ -25,8 +27,6 @@ from dthreading.testing.plugin.remote import GroupServer, RemoteGroup
 from dthreading.testing.plugin.reports import SKIPPED, Tally
 from dthreading.testing.plugin.tests import Tests
 from dthreading.testing.relay import Relay
-from dthreading.wire.modules.module_names import of_run
-from dthreading.wire.system.processes import find
 
 __all__ = ["begin", "configure"]
 

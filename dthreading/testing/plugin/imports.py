@@ -8,9 +8,9 @@ from __future__ import annotations
 import threading
 from typing import Any, Final
 
-from dthreading.kinds import Family, kinds_of
-from dthreading.primitives.proxy import Proxy
-from dthreading.session.calls import READ, CallPolicy
+from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import READ, CallPolicy
 
 __all__ = ["Imports"]
 

@@ -21,22 +21,22 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from dthreading import config
-from dthreading.connection import runtime
-from dthreading.connection.client import Client
+from dthreading._client.calls import runtime
+from dthreading._client.calls.client import Client
+from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.primitives.read_write_lock import Levels
+from dthreading._client.primitives.signals import Event
+from dthreading._client.proxies import process_records
+from dthreading._client.proxies.holds import Holds
+from dthreading._client.proxies.permits_and_tasks import Taken
+from dthreading._client.proxies.proxy import Proxy, private
+from dthreading._client.session.calls import CHANGE, RELEASE, Target
+from dthreading._client.settings import config
+from dthreading._system.processes import find
 from dthreading.errors import DThreadingError
-from dthreading.kinds import Family, kinds_of
-from dthreading.primitives import process_records
-from dthreading.primitives.holds import Holds
-from dthreading.primitives.permits_and_tasks import Taken
-from dthreading.primitives.proxy import Proxy, private
-from dthreading.primitives.read_write_lock import Levels
-from dthreading.primitives.signals import Event
-from dthreading.session.calls import CHANGE, RELEASE, Target
 from dthreading.testing.groups import ask_each
 from dthreading.testing.plugin.imports import Imports
 from dthreading.testing.plugin.wait_timeouts import Waits
-from dthreading.wire.system.processes import find
 
 __all__ = ["Isolation"]
 

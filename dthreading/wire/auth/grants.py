@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.admin.problems import ENDS_SOON_S
 from dthreading.wire.auth.rights import CLIENT, OPERATOR, Rights
-from dthreading.wire.reports.worries import ENDS_SOON_S
 
 __all__ = ["GRANT_BYTES_MAX", "Grant", "key_of"]
 

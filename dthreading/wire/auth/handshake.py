@@ -25,6 +25,7 @@ import hmac
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from dthreading._system.modules.lazy_import import loading
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError, from_wire
 from dthreading.wire.auth.keys import Identity, Key, Keys
 from dthreading.wire.auth.rights import Rights
@@ -39,7 +40,6 @@ from dthreading.wire.messages import (
     Rejected,
     Role,
 )
-from dthreading.wire.modules.lazy_import import loading
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.grants import Grant

@@ -15,11 +15,11 @@ import stat
 from io import open
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias
 
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.platforms import IS_POSIX
+from dthreading._system.private_files import chown_to_folder_owner, home_folder, make_folders
+from dthreading._system.text import text_of
 from dthreading.errors import NotAuthenticated, ProtocolError
-from dthreading.wire.modules.lazy_import import loading
-from dthreading.wire.platforms import IS_POSIX
-from dthreading.wire.system.private_files import chown_to_folder_owner, home_folder, make_folders
-from dthreading.wire.system.text import text_of
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,16 +12,16 @@ from replicas.daemon.database import saved_states
 from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.exits import ExitCode, FatalError
-from replicas.daemon.log_output import log
+from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.daemon.process.log_output import log
 from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask
-from replicas.replica.admission import Admission
+from replicas.replica.members.admission import Admission
 from replicas.storage import MemoryStorage
 
 if TYPE_CHECKING:
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
     from replicas.daemon.settings.options import Options
     from replicas.daemon.sockets.credentials import Credentials
     from replicas.machine.core import Machine

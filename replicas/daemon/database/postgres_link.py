@@ -16,7 +16,7 @@ import psycopg
 from psycopg import pq
 
 from replicas.daemon.database.tables import Connection, reason
-from replicas.daemon.exits import FatalError
+from replicas.daemon.process.exits import FatalError
 from replicas.database.requests import (
     Answer,
     Append,
@@ -36,7 +36,7 @@ from replicas.paxos.values import Member
 if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
 
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
 
 __all__ = ["PostgresLink"]
 

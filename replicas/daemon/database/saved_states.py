@@ -17,8 +17,8 @@ from dthreading.wire.group_ids import descendant
 from replicas.daemon.database.tables import Tables, reason
 from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_new_group
 from replicas.daemon.disk.snapshot_thread import restored
-from replicas.daemon.exits import ExitCode, FatalError
-from replicas.daemon.log_output import log
+from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.daemon.process.log_output import log
 from replicas.database.requests import Doubt, Save
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits

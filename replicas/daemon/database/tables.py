@@ -15,7 +15,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from replicas.daemon.exits import ExitCode, FatalError
+from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings.address import Address
 from replicas.database.requests import Doubt, Location
 from replicas.objects.machine_limits import MACHINE_VERSION

@@ -11,7 +11,7 @@ import time
 from typing import TYPE_CHECKING
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.backup_format import sealed
+from dthreading.wire.admin.backup_format import sealed
 from dthreading.wire.messages import Answer, Query
 from replicas.machine.snapshot import without_secrets
 

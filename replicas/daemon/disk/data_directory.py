@@ -8,7 +8,7 @@ import os
 import shutil
 from typing import TYPE_CHECKING
 
-from replicas.daemon.exits import ExitCode, FatalError
+from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import MemoryStorage, Storage, StorageFailed, StorageLocked, StorageRefused
 from replicas.storage.disk import LOCK_NAME, Directory

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from replicas.daemon.disk.worker import Worker
-from replicas.daemon.metrics.timing import Durations
+from replicas.daemon.process.timing import Durations
 from replicas.storage.files import StorageFailed
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 from dthreading.wire.group_ids import descendant
 from dthreading.wire.messages import Close
 from replicas.daemon.disk.data_directory import exit_on_storage_error
-from replicas.daemon.exits import ExitCode, FatalError
+from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine import log_commands
 from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, encode_configuration
-from replicas.replica.admission import Admission
+from replicas.replica.members.admission import Admission
 from replicas.storage import SnapshotHeader, Storage
 from replicas.storage.disk import Directory
 

@@ -11,7 +11,7 @@ import gc
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from replicas.daemon.disk.worker import Worker
-from replicas.daemon.log_output import log
+from replicas.daemon.process.log_output import log
 from replicas.machine.core import Machine
 from replicas.replica.output import (
     BeginSnapshot,

@@ -16,7 +16,7 @@ from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToRepl
 from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from replicas.daemon.embedded.presence import Presence
-from replicas.daemon.log_output import log
+from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
+from dthreading._system.modules.module_names import run_in
+from dthreading._system.modules.project_root import PROJECT_FILES, is_installed, project_of
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.modules.module_names import run_in
-from dthreading.wire.modules.project_root import PROJECT_FILES, is_installed, project_of
-from replicas.daemon.log_output import log
+from replicas.daemon.process.log_output import log
 
 if TYPE_CHECKING:
     from replicas.objects.registry import Registry

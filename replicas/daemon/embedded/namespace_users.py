@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.modules.module_names import run_in
-from dthreading.wire.system.processes import find, is_alive
+from dthreading._system.modules.module_names import run_in
+from dthreading._system.processes import find, is_alive
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

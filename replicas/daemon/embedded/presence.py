@@ -7,8 +7,8 @@ import contextlib
 import fcntl
 from typing import TYPE_CHECKING
 
-from dthreading.wire.nonces import presence_of, process_in, program_in
-from dthreading.wire.system.processes import PRESENT, find, nonce_of, pid_space
+from dthreading._system.nonces import presence_of, process_in, program_in
+from dthreading._system.processes import PRESENT, find, nonce_of, pid_space
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

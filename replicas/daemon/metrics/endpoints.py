@@ -6,9 +6,9 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from replicas.daemon.http_server import HttpServer, Request, Response
-from replicas.daemon.log_output import log
 from replicas.daemon.metrics.figures import FigureReader, unready
+from replicas.daemon.process.log_output import log
+from replicas.daemon.sockets.http_server import HttpServer, Request, Response
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck

@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector
 
 from replicas.daemon.metrics.figures import Figure, Figures
 from replicas.daemon.metrics.table import METRICS, PREFIX, Kind, Metric
-from replicas.daemon.metrics.timing import BOUNDS_S, Durations
+from replicas.daemon.process.timing import BOUNDS_S, Durations
 
 __all__ = ["Exposition"]
 

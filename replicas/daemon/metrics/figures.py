@@ -10,13 +10,13 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.reports.worries import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, worries_of
 from replicas.daemon.disk.data_directory import disk_bytes
-from replicas.daemon.distribution import version
-from replicas.daemon.metrics.timing import Durations
+from replicas.daemon.process.distribution import version
+from replicas.daemon.process.timing import Durations
 from replicas.machine.census import Census
 from replicas.paxos.consensus import Role
-from replicas.replica.shares import Shares
+from replicas.replica.clients.quota_limits import Shares
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck

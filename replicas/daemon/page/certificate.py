@@ -11,7 +11,7 @@ import ssl
 from typing import TYPE_CHECKING
 
 from dthreading.wire.auth.certificates import BEGINS, ENDS
-from replicas.daemon.memory_files import as_file
+from replicas.daemon.process.memory_files import as_file
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Certificates

@@ -16,16 +16,16 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from dthreading.wire.admin.listing import by_urgency, chain_of, holders_of, state_of
+from dthreading.wire.admin.problems import Kind, worries_of
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
-from dthreading.wire.reports.listing import by_urgency, chain_of, holders_of, state_of
-from dthreading.wire.reports.worries import Kind, worries_of
 from replicas.daemon.sockets.admin_client import MemberClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Sequence
 
-    from dthreading.wire.reports.deadlocks import ShownDeadlock
+    from dthreading.wire.admin.deadlocks import ShownDeadlock
     from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.server import Daemon
 

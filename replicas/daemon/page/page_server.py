@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import NAME_BYTES_MAX
-from replicas.daemon.http_server import HttpServer, Parts, Request, Response
-from replicas.daemon.log_output import log
 from replicas.daemon.page.overview import Overview, View
+from replicas.daemon.process.log_output import log
+from replicas.daemon.sockets.http_server import HttpServer, Parts, Request, Response
 
 if TYPE_CHECKING:
     import ssl

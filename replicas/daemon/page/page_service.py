@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.certificates import NEEDED
 from dthreading.wire.messages import Answer, Query
-from replicas.daemon.log_output import log
 from replicas.daemon.page.overview import Overview, View
 from replicas.daemon.page.page_keys import PageKeys
 from replicas.daemon.page.page_server import PageServer
+from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets import listener
 from replicas.machine.trace_recorder import Recording

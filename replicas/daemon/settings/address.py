@@ -7,7 +7,7 @@ import ipaddress
 import re
 from typing import Final, NamedTuple
 
-from dthreading.wire.system.text import suggested_unix_address
+from dthreading._system.text import suggested_unix_address
 
 __all__ = ["ADDRESS_BYTES_MAX", "Address", "BadOptions"]
 

@@ -12,13 +12,13 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from dthreading.wire.system.completion import add_completion
-from dthreading.wire.system.text import text_of
+from dthreading._system.completion import add_completion
+from dthreading._system.text import text_of
 from replicas import __version__
-from replicas.daemon.exits import EXIT_CODES_HELP
+from replicas.daemon.process.exits import EXIT_CODES_HELP
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import DEFAULT_LISTEN
-from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
+from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 
 __all__ = ["CONNECTIONS_MAX", "LEASE_S", "OPTIONS", "Kind", "Option", "parser", "read_file"]
 

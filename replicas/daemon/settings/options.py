@@ -25,7 +25,7 @@ from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
 from replicas.daemon.settings.placement import Place, explicit_place, for_rejoining, locate
 from replicas.paxos.consensus import Timing
-from replicas.replica.shares import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
+from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ import socket
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.system.text import is_numeric
+from dthreading._system.text import is_numeric
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address, BadOptions
 
 __all__ = [

@@ -22,7 +22,7 @@ from replicas.daemon.sockets.tls_streams import binding, dial
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Identity
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
 
 __all__ = ["AdminConnection", "MemberClient"]
 

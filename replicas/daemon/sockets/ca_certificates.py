@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
+from dthreading._system.text import text_of
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.handshake import Binding
 from dthreading.wire.auth.rights import ROLES, Rights, covers
-from dthreading.wire.system.text import text_of
 
 if TYPE_CHECKING:
     import ssl

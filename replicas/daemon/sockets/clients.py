@@ -39,7 +39,7 @@ from dthreading.wire.messages import (
     Welcome,
     Where,
 )
-from dthreading.wire.system import dead_peers
+from dthreading.wire.sockets import dead_peers
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.tls_streams import Incoming, binding
 from replicas.daemon.stack_requests import StackRequests
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from dthreading.wire.auth.grants import Grant
     from dthreading.wire.auth.keys import Key
-    from replicas.daemon.log_output import LogLimiter
+    from replicas.daemon.process.log_output import LogLimiter
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Clients", "ClientsHost"]

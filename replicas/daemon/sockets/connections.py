@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.system.unix_sockets import Peer, peer_of
+from dthreading.wire.sockets.unix_sockets import Peer, peer_of
 
 if TYPE_CHECKING:
     import socket

@@ -13,8 +13,8 @@ from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED, make_certificate
 from dthreading.wire.auth.handshake import Binding
 from dthreading.wire.auth.keys import Keys, default_secret_path, load_keys, make_keys
-from replicas.daemon.log_output import log
-from replicas.daemon.memory_files import as_file
+from replicas.daemon.process.log_output import log
+from replicas.daemon.process.memory_files import as_file
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.ca_certificates import CertificateFiles
 

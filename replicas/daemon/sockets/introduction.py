@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.wire import limits
 from dthreading.wire.codec import Codec
-from replicas.replica.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up
+from replicas.replica.members.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica

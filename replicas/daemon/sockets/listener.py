@@ -15,9 +15,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.system.private_files import make_folders
-from dthreading.wire.system.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
-from replicas.daemon.log_output import log
+from dthreading._system.private_files import make_folders
+from dthreading.wire.sockets.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
+from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.streams import Server
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from asyncio import BufferedProtocol
     from collections.abc import Callable
 
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
     from replicas.daemon.settings.options import Options
 
 __all__ = ["Listener", "bind", "inode", "known_address", "listen", "raise_descriptor_limit", "spare_descriptors"]

@@ -25,8 +25,8 @@ from dthreading.wire.auth.handshake import ENCRYPT, Connector, Relayed
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
-from dthreading.wire.system import dead_peers
-from replicas.daemon.log_output import log
+from dthreading.wire.sockets import dead_peers
+from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
@@ -35,13 +35,13 @@ from replicas.daemon.sockets.tls_streams import binding, dial
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot
 from replicas.replica.formation import FormationStatus
-from replicas.replica.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, PeerRefusal
+from replicas.replica.members.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, PeerRefusal
 from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Identity
-    from replicas.daemon.log_output import LogLimiter
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.log_output import LogLimiter
+    from replicas.daemon.process.loop import Loop
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Peers", "dialable"]

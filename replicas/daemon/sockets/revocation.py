@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.reports.worries import ENDS_SOON_S
-from replicas.daemon.log_output import log
+from dthreading.wire.admin.problems import ENDS_SOON_S
+from replicas.daemon.process.log_output import log
 
 if TYPE_CHECKING:
     import asyncio

@@ -14,12 +14,12 @@ import socket
 from asyncio import BufferedProtocol
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from dthreading.wire.system.unix_sockets import bindable_path
+from dthreading.wire.sockets.unix_sockets import bindable_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
 
 __all__ = ["Server", "Stream", "connect", "failure_text"]
 

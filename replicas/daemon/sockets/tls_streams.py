@@ -19,7 +19,7 @@ from replicas.daemon.sockets.streams import connect
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Identity
     from dthreading.wire.auth.tls_channel import Channel
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
     from replicas.daemon.settings.address import Address
 
 __all__ = ["Incoming", "binding", "dial"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from replicas.daemon.log_output import log
+from replicas.daemon.process.log_output import log
 from replicas.storage import StorageFailed
 
 if TYPE_CHECKING:

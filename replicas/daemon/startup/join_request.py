@@ -16,20 +16,20 @@ import itertools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
+from dthreading.wire.admin.problems import UNKNOWN_ID
 from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.messages import Welcome
-from dthreading.wire.reports.worries import UNKNOWN_ID
-from replicas.daemon.exits import ExitCode
-from replicas.daemon.log_output import log
+from replicas.daemon.process.exits import ExitCode
+from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.admin_client import AdminConnection
 from replicas.daemon.sockets.connections import Outgoing
 from replicas.daemon.sockets.streams import failure_text
 from replicas.daemon.sockets.tls_streams import dial
-from replicas.replica.admission import Admission
+from replicas.replica.members.admission import Admission
 
 if TYPE_CHECKING:
-    from replicas.daemon.loop import Loop
+    from replicas.daemon.process.loop import Loop
     from replicas.daemon.settings.options import Options
     from replicas.daemon.sockets.credentials import Credentials
 

@@ -16,8 +16,8 @@ from replicas.daemon.settings.placement import is_wildcard, listening_for
 from replicas.daemon.sockets.peers import dialable
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import EntryKind, decode_configuration
-from replicas.replica.admission import Admission
 from replicas.replica.formation import Formation, formed_of
+from replicas.replica.members.admission import Admission
 
 if TYPE_CHECKING:
     from replicas.daemon.settings.options import Options

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from typing import IO, Final
 
-from replicas.daemon.exits import ExitCode
+from replicas.daemon.process.exits import ExitCode
 
 RESTART_S: Final = 5.0
 """As in the unit for systemd."""

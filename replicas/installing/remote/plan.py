@@ -8,8 +8,8 @@ import tomllib
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from dthreading._system.text import family_of, text_of
 from dthreading.wire.auth.keys import default_secret_path
-from dthreading.wire.system.text import family_of, text_of
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, Kind
 from replicas.daemon.settings.options import PATHS

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Close
 from replicas.machine.log_commands import Expire
-from replicas.replica.acknowledgements import HOLD_MS
+from replicas.replica.clients.acknowledgements import HOLD_MS
 from tests.sim.checkers.promptness import GRACE_US, MENDING_US
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import PendingCall
+    from dthreading._client.session.calls import PendingCall
     from tests.sim.checkers.watch import Watch
     from tests.sim.checkers.watched import WatchedClient
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.session.calls import PendingCall
+from dthreading._client.session.calls import PendingCall
 from dthreading.testing.history import History
 from dthreading.testing.history.linearizability import Verdict, beginning, search
 from dthreading.testing.history.models import MODELS
@@ -19,7 +19,7 @@ from dthreading.wire.messages import Lifetime, Status
 from tests.sim.kernel import Kernel
 
 if TYPE_CHECKING:
-    from dthreading.session.core import ClientSession
+    from dthreading._client.session.core import ClientSession
     from tests.sim.client import Ask, SimulatedClient
 
 CALLS_MAX: Final = 200

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dthreading.wire.messages import Call, Status
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import PendingCall
+    from dthreading._client.session.calls import PendingCall
     from replicas.machine.core import Machine
     from tests.sim.checkers.reference import Said
     from tests.sim.checkers.told import CallName, Key, Told

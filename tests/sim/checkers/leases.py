@@ -15,7 +15,7 @@ from dthreading.wire.codec import TAGS, decode
 if TYPE_CHECKING:
     from collections.abc import Hashable
 
-    from dthreading.session.core import ClientSession
+    from dthreading._client.session.core import ClientSession
 
 __all__ = ["LeaseSeen"]
 

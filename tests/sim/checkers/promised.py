@@ -15,7 +15,7 @@ from pathlib import Path
 from threading import BrokenBarrierError
 from typing import Final
 
-from dthreading.config import PATIENCE_S
+from dthreading._client.settings.config import PATIENCE_S
 from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, OutcomeUnknown
 from tests.sim.processes import Process
 

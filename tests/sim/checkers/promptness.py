@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from tests.sim.mishaps.common import leads
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import PendingCall
+    from dthreading._client.session.calls import PendingCall
     from tests.sim.checkers.watch import Watch
     from tests.sim.checkers.watched import WatchedClient
     from tests.sim.host import Host

@@ -14,15 +14,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.session.calls import READ
+from dthreading._client.session.calls import READ
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dthreading.session.calls import PendingCall
-    from dthreading.session.core import ClientSession
+    from dthreading._client.session.calls import PendingCall
+    from dthreading._client.session.core import ClientSession
     from tests.sim.client import Ask, SimulatedClient
 
 __all__ = ["Streams", "Words"]

@@ -15,7 +15,7 @@ from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
-    from replicas.replica.leader_duties import LeaderDuties
+    from replicas.replica.leases.leader_duties import LeaderDuties
 
 __all__ = ["Tables"]
 

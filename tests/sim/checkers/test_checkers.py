@@ -8,18 +8,18 @@ from typing import Any
 
 import pytest
 
-from dthreading.session import calls
-from dthreading.session.call_slots import CallSlot
-from dthreading.session.calls import PendingCall, Target
-from dthreading.session.core import ClientSession
+from dthreading._client.session import calls
+from dthreading._client.session.call_slots import CallSlot
+from dthreading._client.session.calls import PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading.testing.history.linearizability import Verdict
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine import log_commands, sessions
 from replicas.machine.core import Machine
-from replicas.objects.condition import Condition
-from replicas.objects.deliveries import Deliveries
-from replicas.objects.lock import Ownable
+from replicas.objects.kinds.condition import Condition
+from replicas.objects.kinds.deliveries import Deliveries
+from replicas.objects.kinds.lock import Ownable
 from replicas.objects.wait_queue import WaitQueue
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_ballot
 from tests.sim.checkers import Watch

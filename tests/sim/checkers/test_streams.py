@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.session.calls import READ, PendingCall, Target
+from dthreading._client.session.calls import READ, PendingCall, Target
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.messages import Lifetime

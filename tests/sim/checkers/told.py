@@ -10,8 +10,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dthreading.session.calls import PendingCall
-from dthreading.session.endings import OnLost
+from dthreading._client.session.calls import PendingCall
+from dthreading._client.session.endings import OnLost
 from dthreading.wire.messages import Status
 from tests.sim.checkers.lock_models import Lock
 from tests.sim.checkers.models import Model
@@ -20,7 +20,7 @@ from tests.sim.checkers.signal_models import Semaphore
 from tests.sim.kernel import Kernel
 
 if TYPE_CHECKING:
-    from dthreading.session.core import ClientSession
+    from dthreading._client.session.core import ClientSession
     from tests.sim.client import Ask, SimulatedClient
 
 Key = tuple[str, str]

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dthreading.session.calls import READ
-from dthreading.session.retry_policy import NextStep
+from dthreading._client.session.calls import READ
+from dthreading._client.session.retry_policy import NextStep
 from dthreading.wire.messages import Alive, Status
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica
@@ -20,7 +20,7 @@ from tests.sim.group import GroupProgram, ToReplica
 from tests.sim.soundness import consensus_is_sound, nothing_above_is_lost, snapshot_is_sound
 
 if TYPE_CHECKING:
-    from dthreading.session.calls import PendingCall
+    from dthreading._client.session.calls import PendingCall
     from replicas.machine.core import Machine
     from tests.sim.checkers.watch import Watch
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from dthreading.primitives.signals import CHANGE_IN_TURN
-from dthreading.session import calls
+from dthreading._client.primitives.signals import CHANGE_IN_TURN
+from dthreading._client.session import calls
 from tests.sim.client import Ask, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Scene, Workload, insist, lives, target
 

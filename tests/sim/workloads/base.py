@@ -11,8 +11,8 @@ from bisect import bisect_right
 from collections.abc import Generator, Iterable
 from typing import Any
 
-from dthreading.session import calls
-from dthreading.session.core import ClientSession
+from dthreading._client.session import calls
+from dthreading._client.session.core import ClientSession
 from dthreading.wire.messages import Lifetime
 from tests.sim.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.sim.kernel import Kernel

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Generator, Iterable
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from tests.sim.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Inside, Scene, Workload, lives, target
 

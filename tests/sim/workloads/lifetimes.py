@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from dthreading.wire.messages import Lifetime
 from tests.sim.client import Ask, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Scene, Workload, lives

@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from tests.sim.client import Ask, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Inside, Resource, Scene, Workload, lives, target
 

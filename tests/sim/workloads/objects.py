@@ -7,7 +7,7 @@ import random
 from collections.abc import Generator, Iterable
 from typing import Any
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from tests.sim.classes import CREWS, DATA, DEPOT, SIGHT, Version, made_of
 from tests.sim.client import Ask, Outcome, SimulatedClient, Thread
 from tests.sim.workloads.base import Scene, Workload, target

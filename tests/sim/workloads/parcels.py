@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Generator, Iterable
 from typing import ClassVar
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from tests.sim.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Scene, Workload, insist, padded, target
 

@@ -7,7 +7,7 @@ import random
 from collections import Counter
 from collections.abc import Iterable
 
-from dthreading.session import calls
+from dthreading._client.session import calls
 from tests.sim.client import Ask, SimulatedClient, Sleep, Thread
 from tests.sim.workloads.base import Scene, Workload, lives, padded, target
 

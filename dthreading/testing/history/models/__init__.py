@@ -6,7 +6,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Final
 
-from dthreading.kinds import KINDS
+from dthreading._client.kinds import KINDS
 from dthreading.testing.history.models.model import Model
 from dthreading.testing.history.models.replicated import Replicated
 

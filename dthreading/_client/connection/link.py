@@ -1,0 +1,425 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One non-blocking connection to one replica: the handshake, framing, and writes from many threads.
+
+Any thread may append a frame to `outbox`, and then calls `flush`. That writes all queued frames in one system call, or
+leaves them to the thread that is already writing, which checks the outbox again before it returns. A thread may stop
+for ever in the middle of a write (a signal handler that waits for an answer, Ctrl-C at the wrong instruction). So the
+write lock belongs to this connection alone, and the connection is then replaced. That is harmless: unanswered calls are
+resent, and none is applied twice.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import os
+import select
+import socket
+import threading
+from collections import deque
+from errno import errorcode
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.process.os_calls import Descriptor, raised
+from dthreading._system.platforms import IS_POSIX, SO_COOKIE
+from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.wire.auth.handshake import UNIX, Binding, Connector, refusal
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
+from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
+from dthreading.wire.sockets.unix_sockets import AF_UNIX, connect, to_unix
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.discovery.resolve import Endpoint
+    from dthreading._client.session.calls import PendingCall
+    from dthreading.wire.auth.keys import Identity
+
+__all__ = ["LAST_WRITE_S", "NO_HURRY", "NO_SIGNAL", "STUCK_S", "Link", "ReadRole"]
+
+READ_BYTES: Final = 65536
+"""What one read takes at most: a larger buffer would be mapped and unmapped on each call."""
+
+LAST_WRITE_S: Final = 0.5
+"""How long a final flush waits for another thread's write, which is nearly done."""
+
+STUCK_S: Final = 1.0
+"""A thread that has been in one read or write for this long is stuck, and the client reconnects. (A hundred busy
+threads may keep it from the GIL for half of that.)
+"""
+
+WRITE_BYTES: Final = 256 * 1024
+"""About how much is joined for one write: enough to fill any socket, little enough to copy."""
+
+
+NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+"""A closed connection must not kill a program that leaves SIGPIPE at its default, as command-line tools do. (On macOS
+`connect` sets a socket option instead.)
+"""
+
+NO_HURRY: Final = NO_SIGNAL | getattr(socket, "MSG_MORE", 0)
+"""Linux holds TCP data that is sent with this flag until more follows or the process exits, for 0.2 s at most. So a
+message that nobody waits for costs no packet, and wakes no replica. The data is discarded if the process exits with an
+answer unread, so use this only when no answer is expected.
+"""
+
+
+class Link:
+    """A connection, from the start of connect() on.
+
+    Args:
+        endpoint: the replica's address.
+        identity: the credentials for the handshake; may be None on a Unix socket.
+
+    Raises:
+        OSError: connect() failed at once.
+
+    """
+
+    encrypted = False
+    watched = False
+    """Whether the peer is on another machine, which may vanish silently: see `dead_peers`."""
+
+    def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
+        self.name = endpoint.name
+        self.peer = endpoint.name
+        """The address that was reached, as a replica would write it: `localhost:7450` may be `[::1]:7450`."""
+        self.outbox: deque[bytes] = deque()
+        self.connecting = True
+        self.welcome: Welcome | None = None
+        """Set when the handshake is complete."""
+        self.broken: str | None = None
+        """Why this connection is unusable. Any thread may set it, and then wakes the service thread."""
+        self.unsent = b""
+        """Bytes that the socket did not take. The service thread writes them when there is room."""
+        self.role = ReadRole()
+        self.inbox: deque[bytes] = deque()
+        """Frames that a caller has read but not handled. The service thread handles them before it reads more."""
+        self.catching_up = False
+        """The service thread has taken frames from `inbox`, and may not have handled them yet."""
+        self._connector = Connector(Role.CLIENT, identity, os.urandom(16))
+        self._decoder = FrameDecoder(HANDSHAKE_FRAME_BYTES_MAX)
+        self._writing = _thread.allocate_lock()
+        self._writer = 0
+        self.written = 0
+        """Counts writes, so that a waiting thread can detect progress."""
+        self.socket, self._descriptor = _open(endpoint.family)
+        try:
+            self.socket.setblocking(False)
+            if endpoint.family != AF_UNIX:
+                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(BlockingIOError):
+                connect(self.socket, endpoint.address)
+        except BaseException:
+            self.socket.close()
+            raise
+
+    # --- any thread ---
+
+    def flush(self, flags: int = NO_SIGNAL) -> bool:
+        """Writes the outbox. False: another call holds the write lock, and may never release it."""
+        while self.outbox and not self.unsent and self.broken is None:
+            if not self._writing.acquire(False):
+                if self._writer == _thread.get_ident():
+                    self.broken = "a call was made inside the write of another, on the same thread"
+                return False
+            try:
+                self._writer = _thread.get_ident()
+                self._write(flags)
+            except BaseException as error:
+                # Ctrl-C or MemoryError: it is unknown how much was sent.
+                self.broken = f"writing was cut short by {type(error).__name__}"
+                raise
+            finally:
+                self._writer = 0
+                self._writing.release()
+        return True
+
+    def check_stuck(self, written: int) -> None:
+        """Marks the link as broken if write number `written`, for which the caller has waited a while, still runs."""
+        if self.written == written and not self.flush() and self.broken is None:
+            self.broken = "a thread did not come back from a write"
+
+    def _write(self, flags: int = NO_SIGNAL) -> None:
+        self.written += 1
+        data = self.unsent or self._take_outbox()
+        if not data:
+            return
+        if not self._is_ours():
+            return
+        try:
+            sent = self.socket.send(data, flags)
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            self.broken = f"writing to {self.name} failed: {error.strerror}"
+            return
+        self.unsent = data[sent:]
+
+    def _is_ours(self) -> bool:
+        if self._descriptor.is_ours():
+            return True
+        self.broken = self.broken or f"this program has closed the connection to {self.name}"
+        return False
+
+    def _take_outbox(self) -> bytes:
+        """Removes frames from the outbox, up to about `WRITE_BYTES`, and joins them."""
+        outbox = self.outbox
+        try:
+            first = outbox.popleft()
+        except IndexError:
+            return b""
+        if not outbox:
+            return first
+        frames, size = [first], len(first)
+        while outbox and size < WRITE_BYTES:
+            frames.append(outbox.popleft())
+            size += len(frames[-1])
+        return b"".join(frames)
+
+    # --- the thread that has the read role ---
+
+    def receive(self) -> list[bytes]:
+        """Reads once, and returns the complete frames. Errors show in `broken` and `is_corrupt`. A caller need not
+        check that the descriptor is still ours: its write has just done so.
+        """
+        try:
+            data = self.socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return []
+        except OSError as error:
+            self.broken = self.broken or f"reading from {self.name} failed: {error.strerror}"
+            return []
+        if not data:
+            self.broken = self.broken or f"{self.name} closed the connection"
+            return []
+        try:
+            return self._decoder.feed(data)
+        except ProtocolError:
+            if not self.is_corrupt:
+                raise
+            return []
+
+    @property
+    def is_corrupt(self) -> bool:
+        """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
+        return self._decoder.broken is not None
+
+    # --- the service thread ---
+
+    def send_delayed(self) -> None:
+        """Sends at once what was written with `NO_HURRY`."""
+        if self.socket.family != AF_UNIX and self._is_ours():
+            with contextlib.suppress(OSError):  # the connection has ended
+                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # this pushes pending data
+
+    def flush_last(self, flags: int = NO_SIGNAL) -> None:
+        """Flushes before the connection or the process may end. Waits briefly if another thread is writing."""
+        if not self.flush(flags) and self.broken is None and self._writing.acquire(True, LAST_WRITE_S):
+            self._writing.release()
+            self.flush(flags)
+
+    def fileno(self) -> int:
+        return self.socket.fileno()
+
+    @property
+    def wants_to_write(self) -> bool:
+        """Whether to wait for room in the socket, or for the end of connect()."""
+        return self.connecting or bool(self.unsent)
+
+    def writable(self) -> None:
+        """Continues when the socket has room, or connect() has finished."""
+        if not self._is_ours():
+            return
+        if self.connecting:
+            code = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if code:
+                why = os.strerror(code) if IS_POSIX else errorcode.get(code, code)  # strerror lacks Winsock's codes
+                self.broken = f"connecting to {self.name} failed: {why}"
+                return
+            self.connecting = False
+            self._connected()
+        else:
+            self._write_unsent()
+
+    def _write_unsent(self) -> None:
+        if self._writing.acquire(blocking=False):
+            try:
+                self._write()
+            finally:
+                self._writing.release()
+            self.flush()
+
+    def _connected(self) -> None:
+        """Starts the handshake."""
+        self._greet(self._identify_peer())
+
+    def _greet(self, binding: Binding) -> None:
+        self._send(self._connector.hello(binding))
+
+    def _send(self, message: Message) -> None:
+        self.outbox.append(frame(encode(message)))
+        self.flush()
+
+    def read(self, *, receive: bool = True) -> list[Message]:
+        """Returns the messages received. Handshake messages are handled here.
+
+        Args:
+            receive: False: decode only the frames that callers have left in `inbox`.
+
+        Raises:
+            NotAuthenticated: or another refusal of the handshake.
+            ProtocolError: the peer does not speak our protocol.
+
+        """
+        if receive and self._is_ours():
+            self.inbox.extend(self.receive())
+        messages: list[Message] = []
+        while self.inbox:
+            message = decode(self.inbox.popleft())
+            if type(message) is Rejected:
+                raise refusal(message, self.name)
+            if self.welcome is not None:
+                messages.append(message)
+            else:
+                self._handshake(message)
+        if self._decoder.broken is not None:
+            raise ProtocolError(self._decoder.broken)
+        return messages
+
+    def _handshake(self, message: Message) -> None:
+        match message:
+            case Challenge() | BoundChallenge() if not self._connector.satisfied:
+                try:
+                    self._send(self._connector.challenged(message))
+                except NotAuthenticated as error:
+                    self._send(self._connector.rejection(error))
+                    raise
+            case Welcome() if self._connector.satisfied:  # or an impostor could skip the challenge
+                self.welcome = message
+                self._decoder.body_bytes_max = FRAME_BYTES_MAX
+            case _:
+                raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
+
+    def _identify_peer(self) -> Binding:
+        try:
+            address = self.socket.getpeername()
+        except OSError:  # already closed, which the next write reports
+            return UNIX
+        if not isinstance(address, tuple):
+            return to_unix(self.socket)
+        self.peer = f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
+        return Binding.to_address(address)
+
+    def close(self, *, at_once: bool = False) -> bool:
+        """Closes the socket. False: another thread is reading or writing. The socket is then only shut down, which
+        interrupts both; call again later.
+
+        A descriptor must not be closed while another thread uses it: its number could be reused for another file before
+        that thread's read or write.
+
+        Args:
+            at_once: close regardless, and without a shutdown: in a forked child the connection is the parent's.
+
+        """
+        if self.broken is None:
+            self.broken = "this client closed it"
+        if at_once:
+            self._close_socket()
+            return True
+        if not self.role.take() or not self._writing.acquire(blocking=False):
+            if self._descriptor.is_ours():
+                with contextlib.suppress(OSError):
+                    self.socket.shutdown(socket.SHUT_RDWR)
+            return False
+        self._close_socket()
+        self._writing.release()
+        return True
+
+    def _close_socket(self) -> None:
+        self._descriptor.close()
+        self.socket.detach()
+
+
+class ReadRole:
+    """The right to read from one connection; `reader` decides who has it. The service thread creates it, and has it
+    first.
+    """
+
+    __slots__ = ("awaited", "idle", "is_mine", "lock", "ours", "reader", "turns")
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        """Never acquired twice by one thread. It is an RLock because that knows its owner, which a nested call
+        needs.
+        """
+        self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as Condition
+        """Whether the calling thread has the role, in an outer call."""
+        self.lock.acquire()
+        self.ours = True
+        """The service thread has it."""
+        self.awaited = False
+        """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
+        self.reader: PendingCall | None = None
+        """The call whose caller has it."""
+        self.turns = 0
+        """Counts how often callers have taken it, so that the service thread can detect progress."""
+        self.idle: deque[select.poll] = deque()
+        """Spare poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""
+
+    def take(self) -> bool:
+        """Takes the role for the service thread. False: a caller has it."""
+        self.ours = self.ours or self.lock.acquire(blocking=False)
+        return self.ours
+
+    def leave(self) -> None:
+        """Releases the service thread's role to callers."""
+        self.ours = False
+        self.lock.release()
+
+
+class _Handle:
+    """Replaces `Descriptor` on Windows, where a socket is no file, and so is not closed with a program's files."""
+
+    def __init__(self, made: socket.socket) -> None:
+        self.close = made.close
+
+    def is_ours(self) -> bool:
+        return True
+
+
+class _Cookie(Descriptor):
+    """Identifies a socket by SO_COOKIE, since the check runs before each write. `fstat` costs more and releases the
+    GIL, so a busy program would switch threads there.
+
+    Raises:
+        OSError: the kernel has no SO_COOKIE.
+
+    """
+
+    __slots__ = ("_cookie", "_socket")
+
+    def __init__(self, made: socket.socket) -> None:
+        super().__init__(made.fileno())
+        self._socket = made
+        self._cookie = made.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8)
+
+    def is_ours(self) -> bool:
+        try:
+            return self._socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8) == self._cookie
+        except OSError:
+            return False
+
+
+def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
+    """Creates a socket with a high descriptor (see `os_calls.HIGH`), and the object that closes it."""
+    made = socket.socket(family, socket.SOCK_STREAM)
+    if not IS_POSIX:
+        return made, _Handle(made)
+    made = socket.socket(family, socket.SOCK_STREAM, fileno=raised(made.detach()))
+    if SO_COOKIE:
+        with contextlib.suppress(OSError):
+            return made, _Cookie(made)
+    return made, Descriptor(made.fileno())

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A `Link` with TLS: frames are encrypted as they leave the outbox, and received bytes are decrypted before framing.
+
+One thread may read while another writes, but a TLS object is not thread-safe. So a lock guards that object, and never
+the socket. It is an RLock, since a signal handler may make a call inside another, and it is acquired with a timeout,
+since its holder may be stuck.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from typing import TYPE_CHECKING
+
+from dthreading._client.connection.link import STUCK_S, Link
+from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.wire.auth import tls_channel
+from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.limits import HANDSHAKE_FRAME_BYTES_MAX
+from dthreading.wire.sockets import dead_peers
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.discovery.resolve import Endpoint
+    from dthreading.wire.auth.keys import Identity
+    from dthreading.wire.messages import Message
+
+__all__ = ["SecureLink"]
+
+
+class _Decrypter(FrameDecoder):
+    """Decrypts received bytes, and splits them into frames."""
+
+    def __init__(self, decrypt: Callable[[bytes | bytearray | memoryview], bytes], body_bytes_max: int) -> None:
+        super().__init__(body_bytes_max)
+        self._decrypt = decrypt
+
+    def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
+        try:
+            plain = self._decrypt(data)
+        except ProtocolError as error:
+            self._broken = str(error)
+            raise
+        return super().feed(plain) if plain else []
+
+
+class SecureLink(Link):
+    encrypted = True
+
+    def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
+        self._channel = tls_channel.dial(identity, endpoint.host)  # first: its certificate files may be missing
+        super().__init__(endpoint, identity)
+        self._lock = threading.RLock()
+        self._decoder = _Decrypter(self._decrypt, HANDSHAKE_FRAME_BYTES_MAX)
+        self._greeted = False
+
+    # --- any thread
+
+    def _take_outbox(self) -> bytes:
+        data = super()._take_outbox()
+        if not data:
+            return b""
+        if not self._lock.acquire(timeout=STUCK_S):
+            self.broken = "a thread did not come back from reading"
+            return b""
+        try:
+            return self._channel.encrypt(data)
+        finally:
+            self._lock.release()
+
+    def _decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        if not self._lock.acquire(timeout=STUCK_S):
+            raise ProtocolError("a thread did not come back from a write")
+        try:
+            return self._channel.decrypt(data)
+        finally:
+            self._lock.release()
+
+    # --- the service thread, which is the only user until the handshake is done
+
+    def _connected(self) -> None:
+        self._identify_peer()
+        with contextlib.suppress(OSError):  # the connection has already ended
+            self.watched = dead_peers.watch(self.socket)
+        self._channel.decrypt(b"")
+        self._continue_handshake()
+
+    def read(self, *, receive: bool = True) -> list[Message]:
+        try:
+            messages = super().read(receive=receive)
+        except ProtocolError as error:
+            if self._channel.distrusted:
+                raise NotAuthenticated(f"{self.name}: {error}") from None
+            raise
+        if not self._greeted:
+            if self.broken is not None:
+                self.broken = f"{self.broken} instead of encrypting it: its log says why"
+            self._continue_handshake()
+        return messages
+
+    def _continue_handshake(self) -> None:
+        """Continues the TLS handshake, and starts ours when that is done."""
+        self.unsent += self._channel.pending_output()
+        self._write_unsent()
+        if self._channel.established:
+            self._greeted = True
+            self._greet(self._channel.binding)

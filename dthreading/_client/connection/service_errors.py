@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Recovery from unexpected errors in the service thread, as when a test has patched a system call, or a library has
+replaced threads.
+
+All callers depend on that thread, so it must neither exit nor spin. It logs the error once, drops its connection, and
+retries with backoff.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.process.logger import logger, report_exception
+from dthreading._client.process.os_calls import NEVER
+from dthreading.errors import DThreadingError, GroupUnreachable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.connection.dialer import Dialer
+    from dthreading._client.session.core import ClientSession
+
+__all__ = ["ServiceErrors"]
+
+PAUSE_S_MIN: Final = 0.05
+PAUSE_S_MAX: Final = 0.5
+"""The pause after a failed turn doubles from the one to the other, which bounds how late the client recovers."""
+
+SETTLED_S: Final = 10.0
+"""After this long without an error, the pause is reset and errors are logged again."""
+
+
+class ServiceErrors:
+    """The error state of one service thread.
+
+    Args:
+        dialer: whose connection is given up.
+        clock: returns seconds.
+
+    """
+
+    def __init__(self, dialer: Dialer, clock: Callable[[], float]) -> None:
+        self._dialer = dialer
+        self._clock = clock
+        self._pause_s = PAUSE_S_MIN
+        self._last_at = -NEVER
+        self._logged: set[type[BaseException]] = set()
+        self._never = _thread.allocate_lock()
+        """Always locked: waiting for it is a sleep that cannot have been patched."""
+        self._never.acquire()
+
+    def recover(self, error: BaseException, session: ClientSession | None) -> None:
+        """Handles an error that has ended a turn. Returns when the next turn is due, and never raises."""
+        now = self._clock()
+        if now - self._last_at > SETTLED_S:
+            self._pause_s = PAUSE_S_MIN
+            self._logged.clear()
+        self._last_at = now
+        if type(error) not in self._logged:
+            self._logged.add(type(error))
+            self._log(error)
+        why = str(error) if isinstance(error, DThreadingError) else f"{type(error).__name__} in the client: {error}"
+        with contextlib.suppress(BaseException):
+            self._dialer.drop(session, now, why)
+        if self._dialer.trouble is None:
+            self._dialer.trouble = GroupUnreachable(why)
+        self._never.acquire(True, self._pause_s)
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+
+    @staticmethod
+    def _log(error: BaseException) -> None:
+        try:
+            if isinstance(error, DThreadingError):
+                logger.warning("%s", error)
+            else:
+                logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
+        except BaseException:  # noqa: BLE001 - raised by the user's log record factory
+            report_exception()

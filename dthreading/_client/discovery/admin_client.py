@@ -1,0 +1,219 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Operators' queries to one replica, each over a blocking connection with a timeout and without a session."""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from dthreading._client.discovery import embedded, resolve
+from dthreading._client.discovery.client_credentials import with_credentials
+from dthreading._system.modules.lazy_import import loading
+from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed, NotAuthenticated, ProtocolError
+from dthreading.wire.auth.handshake import Binding, Connector, Relayed, refusal
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.messages import (
+    Answer,
+    BoundChallenge,
+    Challenge,
+    Leader,
+    Message,
+    MoveOn,
+    Query,
+    Rejected,
+    Role,
+    Welcome,
+)
+from dthreading.wire.sockets.unix_sockets import connect, to_unix
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.discovery.resolve import Endpoint
+    from dthreading._client.settings.config import Settings
+    from dthreading.wire.auth.keys import Identity
+    from dthreading.wire.auth.tls_channel import Channel
+
+__all__ = ["FINAL", "ask_any", "ask_server", "meet", "with_connection"]
+
+TIMEOUT_S: Final = 5.0
+"""The timeout of each socket operation: how long an operator waits for a replica that hangs."""
+
+FINAL: Final = (NotAuthenticated, NotAllowed, ProtocolError)
+"""Rejections, which are more informative than another server's being unreachable."""
+
+M = TypeVar("M")
+T = TypeVar("T")
+
+
+def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> Any:
+    """Asks the replicas in turn until one answers.
+
+    Raises:
+        GroupUnreachable: none could be reached; gives the last reason.
+        DThreadingError: a replica rejected us.
+
+    """
+    trouble: Exception | None = None
+    servers = list(resolve.each(settings.servers or (embedded.server_name(),)))
+    for at, server in enumerate(servers, 1):
+        try:
+            return ask_server(settings, server, question, arguments)
+        except (OSError, DThreadingError) as error:
+            if isinstance(error, _NotLeader) and error.leader and error.leader not in servers[:at]:
+                servers.insert(at, error.leader)
+            if not isinstance(trouble, FINAL):  # another program may have the port of one
+                trouble = error
+    if isinstance(trouble, FINAL):
+        raise trouble
+    raise GroupUnreachable(f"no replica answered: {trouble}") from trouble
+
+
+def ask_server(
+    settings: Settings, server: str, question: str, arguments: tuple[Any, ...], timeout_s: float = TIMEOUT_S
+) -> Any:
+    """Sends one query to one replica.
+
+    Raises:
+        OSError: it cannot be reached, or does not answer in time.
+        DThreadingError: it rejects us, or cannot be trusted.
+
+    """
+    return with_connection(settings, server, lambda ask: ask(question, *arguments), timeout_s)
+
+
+def with_connection(
+    settings: Settings, server: str, speak: Callable[[Callable[..., Any]], T], timeout_s: float = TIMEOUT_S
+) -> T:
+    """Calls `speak` with a function that sends one query and returns its answer, all on one connection.
+
+    Raises:
+        OSError: it cannot be reached, or does not answer in time.
+        DThreadingError: it rejects us, or cannot be trusted.
+
+    """
+    return _reach(settings, server, Role.ADMIN, timeout_s, lambda connection: speak(connection.ask))
+
+
+def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
+    """Performs only a client's handshake, and returns the `Welcome`, which names the replica's group.
+
+    Raises:
+        OSError: it cannot be reached, or does not answer in time.
+        DThreadingError: it rejects us, or cannot be trusted.
+
+    """
+    return _reach(settings, server, Role.CLIENT, timeout_s, lambda connection: connection.welcome)
+
+
+def _reach(settings: Settings, server: str, role: Role, timeout_s: float, use: Callable[[_Connection], T]) -> T:
+    """Connects to the first address of `server` that works, and calls `use`. All queries go through these checks."""
+
+    def use_at(endpoint: Endpoint, identity: Identity | None) -> T:
+        try:
+            with socket.socket(endpoint.family, socket.SOCK_STREAM) as stream:
+                stream.settimeout(timeout_s)
+                connect(stream, endpoint.address)
+                return use(_Connection(stream, endpoint, identity, role))
+        except Relayed:
+            if endpoint.encrypted or not endpoint.guarded:
+                raise
+            return use_at(endpoint._replace(sealed=True), identity)
+
+    if settings.embedded:
+        embedded.guard(server)
+    errors: list[OSError] = []
+    for endpoint in resolve.endpoints(server):
+        try:
+            return use_at(*with_credentials(settings, endpoint))
+        except (NotAuthenticated, NotAllowed):
+            raise
+        except OSError as error:  # a host may have two addresses, of which only one works
+            errors.append(error)
+    raise errors[0]
+
+
+class _NotLeader(ConnectionError):
+    """Only the leader can answer, and a replica whose log is in a database cannot forward the query."""
+
+    def __init__(self, server: str, leader: str) -> None:
+        super().__init__(f"{server} does not lead")
+        self.leader = leader
+
+
+class _Connection:
+    """Messages over a connected, blocking socket. Creating it performs the handshakes: TLS if required, then ours."""
+
+    def __init__(self, stream: socket.socket, endpoint: Endpoint, identity: Identity | None, role: Role) -> None:
+        self._stream = stream
+        self._name = endpoint.name
+        self._decoder = FrameDecoder()
+        self._bodies: list[bytes] = []
+        self._tls = self._start_tls(identity, endpoint.host) if endpoint.encrypted else None
+        self.welcome = self._handshake(Connector(role, identity, os.urandom(16)))
+
+    def ask(self, question: str, *arguments: Any) -> Any:
+        """Sends one query, and returns its answer."""
+        self._send(Query(1, question, arguments))
+        return self._expect(Answer).value
+
+    def _start_tls(self, identity: Identity | None, host: str) -> Channel:
+        with loading():
+            from dthreading.wire.auth import tls_channel  # noqa: PLC0415 - imports `ssl`, which is slow
+
+        channel = tls_channel.dial(identity, host)
+        channel.decrypt(b"")
+        self._stream.sendall(channel.pending_output())
+        while not channel.established:
+            channel.decrypt(self._receive())
+            self._stream.sendall(channel.pending_output())
+        return channel
+
+    def _handshake(self, connector: Connector) -> Welcome:
+        self._send(connector.hello(self._binding()))
+        challenge = self._next_message()
+        if not isinstance(challenge, Challenge | BoundChallenge):
+            raise ProtocolError(f"{self._name} sent {type(challenge).__name__} instead of a challenge")
+        try:
+            self._send(connector.challenged(challenge))
+        except NotAuthenticated as error:
+            self._send(connector.rejection(error))
+            raise
+        return self._expect(Welcome)
+
+    def _binding(self) -> Binding:
+        if self._tls is not None:
+            return self._tls.binding
+        peer = self._stream.getpeername()
+        return Binding.to_address(peer) if isinstance(peer, tuple) else to_unix(self._stream)
+
+    def _expect(self, kind: type[M]) -> M:
+        message = self._next_message()
+        if not isinstance(message, kind):
+            raise ProtocolError(f"{self._name} sent {type(message).__name__} instead of {kind.__name__}")
+        return message
+
+    def _next_message(self) -> Message:
+        while True:
+            while not self._bodies:
+                data = self._receive()
+                self._bodies += self._decoder.feed(data if self._tls is None else self._tls.decrypt(data))
+            message = decode(self._bodies.pop(0))
+            if isinstance(message, Rejected):
+                raise refusal(message, self._name)
+            if isinstance(message, Leader):
+                raise _NotLeader(self._name, message.address)
+            if not isinstance(message, MoveOn):  # a replica that is stopping may still answer
+                return message
+
+    def _send(self, message: Message) -> None:
+        data = frame(encode(message))
+        self._stream.sendall(data if self._tls is None else self._tls.encrypt(data))
+
+    def _receive(self) -> bytes:
+        data = self._stream.recv(65536)
+        if not data:
+            raise GroupUnreachable(f"{self._name} ended the connection")
+        return data

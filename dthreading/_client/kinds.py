@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The client's table of the kinds of objects. All code that treats kinds differently reads it.
+
+The replicas' side is the class of the same name in `replicas/objects`. CONTRIBUTING.md says how to add a kind.
+"""
+
+from enum import Enum, auto
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+__all__ = ["KINDS", "Family", "Kind", "kinds_of"]
+
+
+class Family(Enum):
+    """What a caller is granted, and so what ends with its session."""
+
+    LOCK = auto()
+    """A hold with a fence. No state outlasts its holders and waiters, so a free lock need not exist in the group."""
+    CONDITION = auto()
+    """A notification, under the hold of its lock."""
+    SEMAPHORE = auto()
+    """A permit. It is returned, unless the semaphore is a counter."""
+    QUEUE = auto()
+    """An item. It is returned if it has not arrived, or if the queue redelivers and its task is not done."""
+    OTHER = auto()
+    """Nothing that has to be given back."""
+
+
+class Kind(NamedTuple):
+    """One row."""
+
+    name: str
+    """The kind's name on the wire, and that of its classes in the modules below."""
+    family: Family
+    module: str
+    """The module of the public class. Private objects have the class that names this one as `shared=`."""
+    model: str
+    """The module in `testing.history.models` that has its model."""
+
+    def load(self) -> Any:
+        """Imports its public class."""
+        return getattr(import_module(f"dthreading.{self.module}"), self.name)
+
+
+KINDS: Final = {
+    kind.name: kind
+    for kind in (
+        Kind("Lock", Family.LOCK, "_client.primitives.locks", model="locks"),
+        Kind("RLock", Family.LOCK, "_client.primitives.locks", model="locks"),
+        Kind("ReadWriteLock", Family.LOCK, "_client.primitives.read_write_lock", model="read_write_lock"),
+        Kind("Condition", Family.CONDITION, "_client.primitives.conditions", model=""),  # a part of its lock's
+        Kind("Semaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
+        Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
+        Kind("Event", Family.OTHER, "_client.primitives.signals", model="signals"),
+        Kind("Barrier", Family.OTHER, "_client.primitives.signals", model="signals"),
+        Kind("Queue", Family.QUEUE, "queue", model="queues"),
+        Kind("LifoQueue", Family.QUEUE, "queue", model="queues"),
+        Kind("PriorityQueue", Family.QUEUE, "queue", model="queues"),
+        Kind("SimpleQueue", Family.QUEUE, "queue", model="queues"),
+    )
+}
+"""All but "Object", the kind of users' own classes (`dthreading.objects`)."""
+
+
+def kinds_of(*families: Family) -> frozenset[str]:
+    """The names of all kinds in these families."""
+    return frozenset(name for name, kind in KINDS.items() if kind.family in families)

@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private objects across a fork: the parent creates them in the group, and the child may create them again.
+
+A private object lives while some session uses it. One that the parent has never used would be created by the child and
+end with it: after `Process(target=work, args=(results,))` and `join`, `results` would be empty. So before a fork the
+parent attaches to all its private objects. A daemon's parent, on the other hand, ends before the child has used
+anything; so the child may create anew what ended with the parent.
+
+Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
+first user. A process that has only free locks needs neither a group nor a thread to fork.
+
+Local objects (see `local`) are shared before the fork. If that fails, because the group is unreachable or an item
+cannot be sent, the object stays with the parent and the child gets its own.
+
+The parent must not detach at once either: `Process(target=work, args=(Queue(),)).start()` leaves it no proxy, and the
+child may not have run yet. So the objects are marked as `travelling`, like pickled ones.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.discovery import embedded
+from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies import local
+from dthreading._client.proxies.lifetimes import travelling
+from dthreading._client.proxies.proxy import Proxy, private
+from dthreading._client.session.calls import WAIT_EVENT
+from dthreading._client.settings import config
+from dthreading.wire.messages import Lifetime
+
+__all__ = ["install"]
+
+_LOCKS: Final = kinds_of(Family.LOCK)
+
+
+def _before_fork() -> None:
+    if _starts_a_command():
+        return
+    _share_all()
+    alive = _alive()
+    _register_classes([proxy for proxy in alive if proxy._proxy_kind == "Object" and not proxy._proxy_target.known])
+    travelling.update([proxy._proxy_target for proxy in alive])
+    unused = [
+        proxy
+        for proxy in alive
+        if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _is_settled(proxy)
+    ]
+    if not unused:
+        return
+    first, *others = unused
+    targets = tuple(other._proxy_target for other in others)
+    try:
+        # One call attaches to all. A fork must not wait a whole lease for a group that is away, so it is a timed one.
+        session = first._proxy_call(*first._proxy_probe, WAIT_EVENT, local.share_timeout_s(), targets).session
+    except Exception:  # noqa: BLE001 - the error comes again when they are used
+        session = 0
+    for target in targets:
+        target.known = session != 0
+    if not session:
+        logger.warning(
+            "the group did not answer before a fork: of %r, and of %d more, parent and child may use two different"
+            " objects", first._proxy_target, len(targets),
+        )  # fmt: skip
+
+
+def _starts_a_command() -> bool:
+    """Whether uvloop is starting a subprocess, for which it runs the fork hooks. It has no Python frames, so the
+    calling frame is at an await or in the loop's runner, not at a call of `fork`.
+    """
+    frame = sys._getframe(1).f_back
+    if "uvloop" not in sys.modules or frame is None:
+        return False
+    from dthreading._client.naming.bytecode import operation_at  # noqa: PLC0415 - for uvloop alone
+
+    return operation_at(frame.f_code, frame.f_lasti) == "SEND" or frame.f_globals.get("__name__") == "asyncio.runners"
+
+
+def _register_classes(unused: list[Proxy]) -> None:
+    """Creates unused objects of users' classes one by one, since the group may not have their classes yet."""
+    try:
+        for proxy in filter(_is_settled, unused):
+            proxy._proxy_exist(WAIT_EVENT, local.share_timeout_s())
+    except Exception as error:  # noqa: BLE001 - the error comes again when they are used
+        logger.debug("before a fork: %s", error)
+
+
+_unshared: Final[dict[int, Exception]] = {}
+"""What could not be shared with the next child, by id, and why."""
+
+
+def _share_all() -> None:
+    """Moves each local object to the group, or leaves it to its first user."""
+    seed = f"{os.urandom(16).hex()}-"
+    _unshared.clear()
+    no_group = _why_no_group() if local.local_objects else None
+    for reference in list(local.local_objects):
+        private = reference()
+        if no_group is not None:
+            _unshared[id(private)] = no_group
+            continue
+        try:
+            with local.busy(private), local.sharing:
+                is_left = not isinstance(private, local.Local) or private._local_before_fork(reference, seed)
+            if private is not None and not is_left:
+                local.share(private)
+        except Exception as error:  # noqa: BLE001 - the error comes again when they are used
+            _unshared[id(private)] = error
+    if _unshared:
+        logger.warning(
+            "%d private objects could not be shared before a fork, and stay the parent's: %s",
+            len(_unshared), next(iter(_unshared.values())),
+        )  # fmt: skip
+
+
+def _why_no_group() -> Exception | None:
+    """The error, if this user cannot have a group at all. Then no lock may be left to its first user: it would be
+    unusable.
+    """
+    try:
+        if not runtime.has_group() and config.current().embedded:
+            embedded.check_place()
+    except Exception as error:  # noqa: BLE001 - invalid settings give no group either
+        return error
+    return None
+
+
+def _after_fork_in_child() -> None:
+    for proxy in _alive():
+        proxy._proxy_target.known = False
+    for reference in list(local.local_objects):
+        private = reference()
+        if private is not None:
+            private._local_inherited(_unshared.get(id(private)))
+
+
+def _alive() -> list[Proxy]:
+    proxies = [reference() for reference in list(private.values())]
+    return [
+        one
+        for one in proxies
+        # Meanwhile a Condition may have given a lock its name.
+        if one is not None and not isinstance(one, local.Local) and one._proxy_target.lifetime == Lifetime.PRIVATE
+    ]
+
+
+def _is_settled(proxy: Proxy) -> bool:
+    named = proxy._proxy_named
+    try:
+        if not proxy._proxy_settled:
+            proxy._proxy_settle()
+    except Exception:  # noqa: BLE001 - strict naming: the error comes again when the object is used
+        proxy._proxy_named = named
+        return False
+    return True
+
+
+def install() -> None:
+    """Registers the fork hooks, for this process and its children."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)

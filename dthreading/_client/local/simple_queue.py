@@ -1,0 +1,218 @@
+# SPDX-License-Identifier: Apache-2.0
+"""SimpleQueue while local. A finalizer or signal handler may put during any call or move, so `put` takes no lock: it
+checks afterwards whether the queue has moved. `get` takes a lock, or it could return a late item ahead of those that
+are on their way to the group.
+"""
+
+# ruff: noqa: TRY301 - a getter that leaves, for whatever reason, passes its wake-up on
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+from collections import deque
+from itertools import repeat
+from queue import Empty
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.local.monitor import Monitored, Moved, moved_to
+from dthreading._client.primitives import queue_items
+from dthreading._client.primitives.arguments import timeout_in_seconds
+from dthreading._client.process.interpreter import run_uninterrupted
+from dthreading._client.process.os_calls import monotonic
+from dthreading._client.proxies.local import moving_twin, sharing
+from dthreading._client.session.calls import PUT_SIMPLE
+from dthreading.wire.values import encode_item
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["LineQueue"]
+
+_NOTHING: Final = object()
+
+
+def move_all(items: deque[Any], into: list[Any] | deque[Any]) -> None:
+    """Moves all items atomically, so that an interrupt loses none."""
+    with contextlib.suppress(IndexError):
+        run_uninterrupted(repeat(items.popleft), into)
+
+
+class Line:
+    """Items and waiting getters. Closing is final: after a failed move the queue gets a new `Line`."""
+
+    __slots__ = ("closed", "items", "leaving", "taking", "waiting")
+
+    def __init__(self) -> None:
+        self.items: deque[Any] = deque()
+        self.leaving: list[Any] = []
+        """Items that were taken out to be sent to the group."""
+        self.waiting: deque[Any] = deque()
+        self.taking = _thread.RLock()
+        self.closed: Callable[[], Exception] | None = None
+        """Once closed, makes the exception that callers get."""
+
+    def wake(self) -> None:
+        """Wakes the first waiter."""
+        with contextlib.suppress(IndexError):
+            self.waiting.popleft().release()
+
+    def close(self, why: Callable[[], Exception]) -> None:
+        """Closes the line and wakes all waiters. A `put` that is under way still appends its item."""
+        with self.taking:
+            self.closed = why
+        while self.waiting:
+            self.wake()
+
+    def get(self, waits: bool, seconds: float | None) -> Any:
+        """The first item."""
+        begun = monotonic() if seconds else 0.0
+        waiter: Any = None
+        try:
+            while True:
+                with self.taking:
+                    try:
+                        item = self.items.popleft() if self.closed is None else _NOTHING
+                    except IndexError:
+                        item = _NOTHING
+                if item is not _NOTHING:
+                    if self.waiting and self.items:
+                        self.wake()  # the getter woken for the next item may have timed out, or not slept yet
+                    return item
+                if self.closed is not None:
+                    moved = self.closed()
+                    if seconds and isinstance(moved, Moved):
+                        moved.remaining = max(0.0, seconds - (monotonic() - begun))
+                    raise moved
+                if not waits:
+                    raise Empty
+                left = -1.0 if seconds is None else max(0.0, seconds - (monotonic() - begun))
+                waits = left != 0  # else it looks once more
+                waiter = _thread.allocate_lock()
+                self._sleep(waiter, left)
+        except BaseException:
+            self._leave(waiter)
+            if self.items:
+                self.wake()  # pass on a wake-up that this getter may have used up
+            raise
+
+    def _sleep(self, waiter: Any, most_s: float) -> None:
+        """Sleeps until an item may have come."""
+        waiter.acquire()
+        self.waiting.append(waiter)
+        if not self.items and self.closed is None:
+            waiter.acquire(True, most_s)
+        self._leave(waiter)
+
+    def _leave(self, waiter: Any) -> None:
+        with contextlib.suppress(ValueError):
+            self.waiting.remove(waiter)
+
+
+class LineQueue(Monitored):
+    """The methods that a private SimpleQueue has in place of calls to the group."""
+
+    _local: Line
+    _serializer: Any
+
+    def _local_begin(self) -> None:
+        self._local_open(Line())
+
+    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
+        # As in the shared class: nothing so far has allocated an object that could start the garbage collector.
+        line = self._local
+        line.items.append(item)
+        if line.waiting:
+            line.wake()
+        if line.closed is not None and _takes_back(self, line, item):
+            _retry_target(self, line).put(item)
+
+    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+        line, seconds = self._local, None
+        if block and timeout is not None:
+            if timeout < 0:
+                raise ValueError("'timeout' must be a non-negative number")
+            seconds = timeout_in_seconds(timeout)
+        elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
+            try:
+                with line.taking:
+                    if line.closed is None:
+                        return line.items.popleft()
+            except IndexError:
+                pass
+        try:
+            return line.get(bool(block) and seconds != 0, seconds)
+        except Moved as moved:
+            timeout = moved.left(timeout)
+        return moved_to(self).get(block, timeout)
+
+    def qsize(self) -> int:
+        line = self._local
+        size = len(line.items)
+        return size if line.closed is None else int(_retry_target(self, line).qsize())
+
+    def _proxy_peek(self, operation: str) -> Any:
+        return self.qsize() if operation == "qsize" else super()._proxy_peek(operation)
+
+    # --- the move
+
+    def _local_close(self, *, if_new: bool = False) -> bool:
+        line = self._local
+        line.close(Moved)
+        if if_new and line.items:
+            self._local_reopen()
+            return False
+        return True
+
+    def _local_reopen(self) -> None:
+        """Replaces the closed line. Calls that still find the old one are redirected to the new one."""
+        former, line = self._local, Line()
+        if former.closed is not None:
+            line.items.extend(former.leaving)
+            move_all(former.items, line.items)
+            self._local = line
+            move_all(former.items, line.items)
+
+    def _local_fill(self) -> None:
+        line, token, sent = self._local, runtime.thread_token(), 0
+        while line.items:  # after the last test nothing is called before the class changes
+            move_all(line.items, line.leaving)
+            items = [encode_item(item, self._serializer) for item in line.leaving[sent:]]
+            sent += len(items)
+            each = [(False, queue_items.send(self, item), None, token) for item in items]
+            runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
+
+    def _local_inherited(self, why: object) -> None:
+        """Makes the child's queue raise, as `MonitoredQueue` does."""
+        self._local = Line()
+        self._local.close(
+            functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
+        )
+
+
+# --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
+
+
+def _retry_target(queue: Any, line: Line) -> Any:
+    """The object on which to retry a call that found the line closed."""
+    assert line.closed is not None
+    why = line.closed()
+    if not isinstance(why, Moved):
+        raise why
+    return moved_to(queue)
+
+
+def _takes_back(queue: Any, line: Line, item: Any) -> bool:
+    """Takes back an item that was just put into a closed line. False: the move has sent it, or will."""
+    with sharing:
+        if moving_twin(queue) is not None:
+            return False  # this very thread is moving the queue, and checks for late items last
+        rest: deque[Any] = deque()
+        move_all(line.items, rest)
+        place = next((place for place, other in enumerate(rest) if other is item), None)
+        if place is not None:
+            del rest[place]
+        line.items.extendleft(reversed(rest))
+        return place is not None

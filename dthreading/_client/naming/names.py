@@ -1,0 +1,314 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which name a primitive gets: the given one, one that `automatic_names` derives, or a private one. Its namespace comes
+from the settings, or else from `projects`.
+
+1. `name=` is the name.
+2. Made once at module level or in a class body, and assigned there: `package.module.attribute`. A module's text runs
+   once per process, so that place means the same everywhere, as it does for pickled functions. The target is read from
+   the bytecode after the call, so no source is needed.
+3. Anywhere else each evaluation makes a new object, as in `threading`: a private one with a unique name, which other
+   processes reach only through a pickled proxy. The same goes for an assignment in a loop, or one that runs again.
+
+Most objects are made in functions, and few of them ever need a name. So for those only the call `Site` is kept.
+
+Private names come from the system's randomness, without I/O: a name that was fetched later would differ between the two
+sides of a fork.
+"""
+
+import contextlib
+import os
+import sys
+from types import CodeType, FrameType
+from typing import Any, Final, NamedTuple, Self, TypeAlias
+
+from dthreading._client.kinds import KINDS, Family, kinds_of
+from dthreading._client.naming.warning import NameWarning, PrivateNameWarning, warned_sites
+from dthreading._client.process.interpreter import CO_OPTIMIZED
+from dthreading._client.settings.config import NAMING_VARIABLE, Settings, is_naming_silent
+from dthreading._client.settings.projects import Place, place_of, program
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.modules.module_names import module_name, run_in
+from dthreading._system.modules.project_root import is_installed
+from dthreading.wire.limits import NAME_BYTES_MAX
+from dthreading.wire.messages import Lifetime
+
+__all__ = [
+    "Name",
+    "PrivateNameWarning",
+    "Site",
+    "mint",
+    "name_at",
+    "name_for",
+    "name_given",
+    "private_name",
+    "private_site",
+]
+
+_PRIVATE_MARK: Final = "~"
+"""Stands between the place where a private object was made, which is for people, and its unique part."""
+
+
+class Name(NamedTuple):
+    """A name, and how long the state under it lives."""
+
+    text: str
+    lifetime: Lifetime
+    warning: NameWarning | None = None
+    """The warning that is still due for this private name: see `automatic_names`."""
+    place: Place | None = None
+    """Where the module is that makes the object."""
+    attribute: str = ""
+    """The attribute of that module after which the object is named, if any."""
+
+    def of_lock(self) -> Self:
+        """The name of the lock of a condition that has this one."""
+        attribute = f"{self.attribute}.lock" if self.attribute else ""
+        return self._replace(text=f"{self.text}.lock", warning=None, attribute=attribute)
+
+    def settle(self, settings: Settings) -> tuple[str, str, int]:
+        """The namespace and name under which the group knows the object, and its lifetime."""
+        lifetime = int(self.lifetime)
+        if not settings.by_project:
+            return settings.namespace, self.text, lifetime
+        if self.place is None:
+            return program(), self.text, lifetime
+        namespace = self.place.namespace(named=not self.attribute)
+        if not self.attribute:
+            ends_with_run = self.lifetime is Lifetime.NAMED and run_in(namespace)
+            return namespace, self.text, int(Lifetime.AUTOMATIC) if ends_with_run else lifetime
+        # The file says more than the way in which it was started: `python shop/worker.py` knows nothing of `shop`.
+        return namespace, f"{self.place.module}.{self.attribute}" if self.place.module else self.text, lifetime
+
+
+# --- given names -----------------------------------------------------------------------------------------------------
+
+_NAMED: Final = Lifetime.NAMED  # a member of an Enum is slow to look up
+_new_tuple: Final = tuple.__new__
+"""Makes a named tuple without the cost of its Python constructor."""
+
+
+def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
+    """The name that `name=` gives to `instance`, whose constructor is running.
+
+    Args:
+        instance: the object under construction.
+        given: the name.
+        depth: how many frames are between that constructor and this function.
+        alone: True if it is known that no subclass's constructor has called that one.
+
+    """
+    try:
+        frame: FrameType | None = sys._getframe(depth + 2)  # noqa: SLF001 - the only way to see who calls
+    except ValueError:  # no caller: the interpreter itself calls, in a new thread or at exit
+        frame = None
+    if not (alone or frame is None or frame.f_code.co_name != "__init__" or _makes_another(frame, instance)):
+        frame = _calling_frame(instance)
+    place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
+    if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
+        given = _checked(given)
+    return _new_tuple(Name, (given, _NAMED, None, place, ""))
+
+
+def _checked(name: object) -> str:
+    """`name`, if it is a valid one.
+
+    Raises:
+        TypeError: it is no string.
+        ValueError: it is empty, too long, or no text that can be encoded.
+
+    """
+    if not isinstance(name, str):
+        raise TypeError(f"name must be a str, not {type(name).__name__}")
+    try:
+        size = len(name.encode())
+    except UnicodeEncodeError:
+        raise ValueError(f"name {name!r} has lone surrogates, so it cannot be sent") from None
+    if not 0 < size <= NAME_BYTES_MAX:
+        raise ValueError(f"name must have 1 to {NAME_BYTES_MAX} bytes in UTF-8, not {size}")
+    return str.__str__(name)  # for a member of an Enum: its value, by which it compares
+
+
+# --- objects without a given name ------------------------------------------------------------------------------------
+
+_taken: set[str] = set()
+"""The automatic names that this process has given out: the second evaluation of one place is another object."""
+
+
+def name_for(instance: object, kind: str) -> Name:
+    """The name of `instance`, whose constructor is running and was given none.
+
+    Args:
+        instance: the object under construction; `__init__` frames of its subclasses are passed over.
+        kind: what is being made, for the message.
+
+    """
+    frame = _calling_frame(instance)
+    if frame is None:
+        return private_name(kind)
+    place = place_of(frame.f_globals, frame.f_code.co_filename)
+    with loading():
+        from dthreading._client.naming import automatic_names  # noqa: PLC0415 - brings `opcode`, and many name all their objects
+    # The module's last name is missing if this is a signal handler in the middle of that import.
+    if not hasattr(automatic_names, "warn_of_private"):
+        return private_name(kind, place)
+    named = None
+    if (id(frame.f_code), frame.f_lasti) not in _private_sites:
+        if automatic_names.is_never_named(frame, instance):
+            _note_private_site(frame, kind)
+        else:
+            named = automatic_names.automatic_name(frame, frame.f_lasti)
+    text = "" if named is None else ".".join(named)
+    if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
+        _taken.add(text)
+        return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
+    warning = automatic_names.warn_of_private(
+        frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
+    )
+    return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, warning, place)
+
+
+def private_name(hint: str, place: Place | None = None) -> Name:
+    """A new private name. `hint` tells people what it is."""
+    return Name(mint(hint), Lifetime.PRIVATE, None, place)
+
+
+def mint(hint: str, unique: str = "") -> str:
+    """A name that nobody else has. `hint` tells people where it was made."""
+    room = NAME_BYTES_MAX // 4  # so that a derived name (`<name>.lock`) and any encoding of the hint still fit
+    return f"{hint[-room:]}{_PRIVATE_MARK}{unique or os.urandom(16).hex()}"
+
+
+def _location(module: dict[str, Any], line: int) -> str:
+    return f"{module_name(module) or '?'}:{line}"
+
+
+# --- call sites that make private objects ----------------------------------------------------------------------------
+
+Site: TypeAlias = tuple[dict[str, Any], CodeType, int, str]
+"""The call that made a private object: globals, code and offset; and the seed from which `name_at` derives the same
+name on both sides of a fork, if there was one. A plain tuple, which is cheap to make.
+"""
+
+CHECKS_MAX: Final = 3
+"""How many locks of one call site are checked by `lookalikes`. Few suffice: a module makes its own objects first."""
+
+SITES_MAX: Final = 10_000
+"""The most call sites that are remembered: a program that keeps compiling code has an unbounded number."""
+
+_private_sites: Final[dict[tuple[int, int], CodeType]] = {}
+"""Call sites that are known to make private objects. Their code is kept alive, so that its id is not reused."""
+
+_checks: Final[dict[tuple[int, int], int]] = {}
+"""How often each of the other call sites was checked."""
+
+_LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
+
+
+def private_site(depth: int, kind: str) -> Site | None:
+    """The site of the constructor call, `depth` frames or more above this function's caller, if it makes a private
+    object and no warning is due. For our own classes only.
+    """
+    try:
+        frame = sys._getframe(depth + 1)  # noqa: SLF001 - the only way to see who calls
+    except ValueError:  # no caller: see `name_given`
+        return None
+    code = frame.f_code
+    if code.co_name == "__init__" and frame.f_globals.get("__name__") in _CONSTRUCTING:
+        return private_site(depth + 2, kind)
+    call = frame.f_lasti
+    site = id(code), call
+    if not is_naming_silent() and site not in warned_sites and os.environ.get(NAMING_VARIABLE) != "auto":
+        return None
+    if site not in _private_sites:
+        if not code.co_flags & CO_OPTIMIZED:
+            return None
+        _note_private_site(frame, kind)
+    return frame.f_globals, code, call, ""
+
+
+def name_at(site: Site, number: int) -> Name:
+    """A name for a private object that was made at `site`; a new one each time, unless the site has a seed.
+
+    Args:
+        site: the call that made the object.
+        number: unique among the objects that existed at the fork.
+
+    """
+    module, code, call, seed = site
+    line = next((line for first, end, line in code.co_lines() if first <= call < end), None)
+    location = _location(module, line or code.co_firstlineno)
+    text = mint(location, f"{seed}{number:x}" if seed else "")
+    return Name(text, Lifetime.PRIVATE, None, place_of(module, code.co_filename))
+
+
+def _note_private_site(frame: FrameType, kind: str) -> None:
+    """Notes that this call site always makes private objects, and checks its first few locks with `lookalikes`."""
+    code, site = frame.f_code, (id(frame.f_code), frame.f_lasti)
+    if len(_private_sites) + len(_checks) > SITES_MAX:
+        _forget_sites()
+    checks = _checks[site] = _checks.get(site, 0) + 1
+    if kind not in _LOCKS or not is_naming_silent() or is_installed(code.co_filename):
+        checks = CHECKS_MAX
+    else:
+        with contextlib.suppress(Exception):  # failing to give advice must not keep the lock from being made
+            checks = CHECKS_MAX if _lookalikes().check(frame, kind) else checks
+    if checks >= CHECKS_MAX:
+        _private_sites[site] = code
+        _checks.pop(site, None)
+
+
+def _lookalikes() -> Any:
+    with loading():
+        from dthreading._client.naming import lookalikes  # noqa: PLC0415 - as `automatic_names`
+    return lookalikes
+
+
+def _advice_for_table(frame: FrameType, kind: str) -> str:
+    with contextlib.suppress(Exception):  # as above
+        if (table := _lookalikes().in_table(frame)) is not None:
+            return str(table.advice(kind))
+    return ""
+
+
+def _forget_sites() -> None:
+    """Also called in a forked child, which fills the inherited tables with locks of its own."""
+    _private_sites.clear()
+    _checks.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_sites)
+
+
+# --- where the constructor was called ------------------------------------------------------------------------------
+
+_CONSTRUCTING: Final = frozenset(
+    f"dthreading.{module}" for module in ("_client.primitives.arguments", *(kind.module for kind in KINDS.values()))
+)
+"""The modules whose functions stand between a constructor and its caller."""
+
+
+def _calling_frame(instance: object) -> FrameType | None:
+    """The frame whose call made `instance`: the first above its constructors."""
+    frame: FrameType | None = sys._getframe(2)  # noqa: SLF001 - the only way to see who calls
+    constructs = False
+    while frame is not None:
+        code = frame.f_code
+        # Cheap tests first: they decide nearly every case, and `f_locals` copies all variables.
+        if code.co_name == "__init__" and (
+            frame.f_globals.get("__name__") in _CONSTRUCTING
+            or (code.co_argcount and frame.f_locals.get(code.co_varnames[0]) is instance)
+        ):
+            constructs = True
+        elif constructs:
+            return frame
+        frame = frame.f_back
+    return None
+
+
+def _makes_another(frame: FrameType, instance: object) -> bool:
+    """True if that `__init__` is certainly not a constructor of `instance`, as in `self.lock = Lock(name="orders")`.
+    That is certain when the class's `__init__` is ours and the frame is not.
+    """
+    constructor = getattr(type(instance).__init__, "__globals__", {})
+    return frame.f_globals.get("__name__") not in _CONSTRUCTING and constructor.get("__name__") in _CONSTRUCTING

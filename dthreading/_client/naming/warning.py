@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reports an object that no other process shares by name: not at all, by a warning or by an error, as configured."""
+
+import os
+import warnings
+from typing import Any, Final, NamedTuple
+
+from dthreading._client.settings.config import NAMING_VARIABLE
+from dthreading.errors import AmbiguousName
+
+__all__ = ["NameWarning", "PrivateNameWarning", "warned_sites"]
+
+
+class PrivateNameWarning(UserWarning):
+    """An unnamed object was made where each evaluation makes a new one, so no other process shares it by name."""
+
+    __module__ = "dthreading.primitives.complaints"  # where pickles of released versions look for it
+
+
+class NameWarning(NamedTuple):
+    """The warning that an object is private, with the place where it was made."""
+
+    message: str
+    filename: str
+    line: int
+    module: str
+    registry: dict[Any, Any]
+    call: tuple[int, int]
+
+    def issue(self) -> None:
+        """Warns or, in strict mode, raises. The warnings registry shows it once per call site."""
+        if os.environ.get(NAMING_VARIABLE) == "strict":
+            raise AmbiguousName(f"{self.filename}:{self.line}: {self.message}")
+        warnings.warn_explicit(
+            self.message, PrivateNameWarning, self.filename, self.line, module=self.module, registry=self.registry
+        )
+        warned_sites.add(self.call)
+
+
+warned_sites: Final[set[tuple[int, int]]] = set()
+"""The call sites that were already warned about, as (id of the code, offset)."""

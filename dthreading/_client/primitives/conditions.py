@@ -1,0 +1,229 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Condition: waiting for a notification, under a Lock or RLock."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import warnings
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+
+from dthreading._client.calls import runtime
+from dthreading._client.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.locks import Lock, Ownable, RLock
+from dthreading._client.process.os_calls import monotonic
+from dthreading._client.proxies import local
+from dthreading._client.proxies.holds import Hold
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import RELEASE, WAIT_CONDITION
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import TracebackType
+
+    from dthreading._client.session.calls import Answer
+
+__all__ = ["Condition"]
+
+T = TypeVar("T")
+
+
+class Condition(Proxy):
+    """`threading.Condition` for all processes that use the group.
+
+    wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.
+    The predicate of wait_for() runs in this process, so it must read state that all processes share.
+
+    Args:
+        lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
+        name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
+
+    """
+
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "Condition"
+    _proxy_probe = ("waiters", ())
+
+    @named_by_keyword
+    def __init__(self, lock: Lock | RLock | None = None, *, name: str | None = None) -> None:
+        if lock is not None and not isinstance(lock, Ownable):
+            raise TypeError(
+                f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
+                " waiters stand on the servers, which know nothing of a lock of one process"
+            )
+        self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local))
+        if isinstance(self, local.Local):
+            private: Any = self
+            private._local_bind_lock(lock)
+            return
+        named = self._proxy_named.of_lock()
+        if lock is None:
+            lock = RLock._proxy_with_name(named)
+        elif isinstance(lock, local.Local):
+            local.share(lock, named)
+        elif not lock._proxy_settled and lock._proxy_target.lifetime == Lifetime.PRIVATE:
+            lock._proxy_set_name(named, ())
+        self._lock: Lock | RLock = lock
+
+    def _proxy_settle(self) -> None:
+        if not self._lock._proxy_settled:
+            self._lock._proxy_settle()
+        self._proxy_relocated()
+        super()._proxy_settle()
+
+    def _proxy_relocated(self) -> None:
+        lock = self._lock._proxy_target
+        self._proxy_target.arguments = (lock.namespace, lock.name, lock.kind)
+
+    # --- forwarded to the lock
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the underlying lock."""
+        return self._lock.acquire(blocking, timeout)
+
+    def release(self) -> None:
+        """Release the underlying lock."""
+        self._lock.release()
+
+    def locked(self) -> bool:
+        """Whether the underlying lock is held."""
+        return self._lock.locked()
+
+    @property
+    def fence(self) -> int | None:
+        """The fence of the underlying lock."""
+        return self._lock.fence
+
+    def __enter__(self) -> bool:
+        return self._lock.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._lock.__exit__(kind, error, traceback)
+
+    def _is_owned(self) -> bool:
+        return self._lock._is_locked_by_thread()
+
+    def _release_save(self) -> tuple[int, int] | None:
+        if isinstance(self._lock, RLock):
+            return self._lock._release_save()
+        self._lock.release()
+        return None
+
+    def _acquire_restore(self, state: tuple[int, int] | None) -> None:
+        if isinstance(self._lock, RLock) and state is not None:
+            self._lock._acquire_restore(state)
+        else:
+            self._lock.acquire()
+
+    def _recursion_count(self) -> int:
+        return self._lock._recursion_count() if isinstance(self._lock, RLock) else 0
+
+    def _at_fork_reinit(self) -> None:
+        self._lock._at_fork_reinit()
+
+    # --- waiting and waking
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Release the lock, wait for a notification or the timeout, and reacquire the lock.
+
+        Returns:
+            Whether it was notified.
+
+        Raises:
+            RuntimeError: the lock is not held.
+            LockLost: the lease ended meanwhile; the lock is not held.
+
+        """
+        seconds = timeout_in_seconds(timeout)
+        thread, hold = self._require_held("cannot wait on un-acquired lock")
+        holds = self._lock._proxy_holds
+        lock = self._lock._proxy_target
+        arguments = (lock, thread, None if hold is None else hold.fence)
+
+        def reacquired(answer: Answer) -> None:
+            fence, session = answer.value[1], answer.session
+            now = Hold(fence, session, 1) if hold is None else hold._replace(fence=fence, session=session)
+            self._lock._proxy_holds.note(thread, now)
+
+        answer: Answer | None = None
+        try:
+            if hold is not None:
+                holds.forget(hold)
+            answer = self._proxy_call("wait", arguments, WAIT_CONDITION, seconds, (lock,), reacquired)
+            if answer.value is False:  # the group was unreachable the whole time, so the lock was never freed
+                if hold is not None:
+                    holds.note(thread, hold)
+                return False
+            reacquired(answer)
+            return bool(answer.value[0])
+        except BaseException:
+            if answer is not None and answer.value is not False:
+                reacquired(answer)
+            elif hold is not None and holds.of(thread) is None:
+                holds.note(thread, hold)  # the wait never began; or the hold is lost, which must stay on record
+            raise
+
+    def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
+        """Wait until `predicate()` is true or the time has run out, and return its last value.
+
+        As in the standard library, the time counts from the first wait, and there is always one wait: a caller that
+        polls with a timeout of zero still lets others have the lock in between.
+        """
+        end = None
+        remaining = timeout
+        result = predicate()
+        while not result:
+            if end is not None:
+                remaining = end - monotonic()
+                if remaining <= 0:
+                    break
+            elif timeout is not None:
+                end = monotonic() + timeout
+            self.wait(remaining)
+            result = predicate()
+        return result
+
+    def notify(self, n: float = 1) -> None:
+        """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
+        self._notify_waiters(max(0, as_count(n)))
+
+    def notify_all(self) -> None:
+        """Wake all waiters."""
+        self._notify_waiters(-1)
+
+    def notifyAll(self) -> None:  # noqa: N802 - the standard library's
+        """Deprecated: `notify_all`."""
+        warnings.warn("notifyAll() is deprecated, use notify_all() instead", DeprecationWarning, stacklevel=2)
+        self.notify_all()
+
+    def _notify_waiters(self, n: int) -> None:
+        if self._proxy_target.known and self._lock._holds_kept():
+            return  # nobody waits: a lock is not kept while anybody does
+        thread, hold = self._require_held("cannot notify on un-acquired lock")
+        lock = self._lock._proxy_target
+        self._proxy_call("notify", (lock, thread, n, None if hold is None else hold.fence), RELEASE, None, (lock,))
+
+    def _require_held(self, message: str) -> tuple[int, Hold | None]:
+        """The calling thread and its hold. For a Lock any thread's hold will do, as in the standard library."""
+        if not self._proxy_settled:
+            self._proxy_settle()
+        thread = runtime.thread_token()
+        if isinstance(self._lock, RLock):
+            hold = self._lock._proxy_holds.of(thread)
+            if hold is None:
+                raise RuntimeError(message)
+        else:
+            hold = self._lock._proxy_holds.of_anybody(thread)
+            if hold is None and self._lock._proxy_holds.inherited:
+                raise RuntimeError(message)  # our parent held it when it forked us
+            if hold is None:
+                self._lock.locked()  # recalls a kept lock, so that the group knows whether it is held
+        if hold is not None:
+            self._lock._check_valid(hold)
+        return thread, hold
+
+    def __repr__(self) -> str:
+        return f"<Condition({self._lock!r}, {self._proxy_peek('waiters')}) {self._proxy_place()}>"

@@ -1,0 +1,349 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
+
+The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n entries
+hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a thread
+changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first copy
+decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
+
+Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+import os
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.keep_protocol import IDLE_S, KeepProtocol
+from dthreading._client.primitives.with_statement import WithBlock
+from dthreading._client.process.interpreter import Decisions
+from dthreading._client.proxies.holds import Hold, Holds
+from dthreading._client.proxies.process_records import USES, KeepableRecord
+from dthreading._client.proxies.proxy import Proxy
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dthreading._client.proxies.lifetimes import Pin
+    from dthreading._client.proxies.permits_and_tasks import Taken
+    from dthreading._client.session.calls import Target
+    from dthreading._client.session.core import ClientSession
+
+__all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
+
+Turn: TypeAlias = tuple[int, _thread.LockType, int]
+"""An entry of the line: the thread, the lock that it sleeps on, and how many outer levels of an RLock it holds."""
+
+ANYBODY: Final = 0
+"""In place of a thread's number, since a Lock has no owner."""
+
+GAP_S: Final = 0.1
+"""Uses count as consecutive if they are no further apart than this, on average."""
+
+USES_MAX: Final = 64 * USES
+"""If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
+
+OPENING_S: Final = 0.05
+"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
+that is held for long delays that permission, and must not leave the other permits unused.
+"""
+
+HOLDERS_MAX: Final = 200
+"""A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
+
+_OPENING: Final[Turn] = (ANYBODY, _thread.allocate_lock(), 0)
+"""Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
+
+_getpid: Final = os.getpid
+_get_ident: Final = _thread.get_ident
+
+
+class Kept(KeepProtocol):
+    """The line of one kept object. All its proxies find it in their common record."""
+
+    _opening_s: ClassVar[float]
+    """The longest that a thread waits for the group's permission to keep."""
+
+    def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
+        super().__init__(client, session, pin.target)
+        self._places: int = self.target.arguments[0] if self.target.arguments else 1
+        """How many may hold it at one time."""
+        self._record = record
+        self._pin: Pin | None = pin
+        """Keeps the attachment alive even if its proxy is collected."""
+        self._line = [_OPENING]
+        self._verdict = Decisions()
+        """The outcome of closing, which exactly one thread decides."""
+
+    @classmethod
+    def consider(cls, record: KeepableRecord, pin: Pin) -> None:
+        """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
+        if not record.count_use():
+            return
+        record.reset_use_count()
+        client: object = runtime.client()  # the client of `dthreading.testing.local` keeps nothing
+        if not isinstance(client, runtime.Client) or pin.target.lifetime == Lifetime.PRIVATE:
+            return
+        since, record.counted_since = record.counted_since, client._clock()  # noqa: SLF001 - the lease's clock
+        if (
+            record.counted_since - since <= record.uses_needed * GAP_S
+            and (session := client.session_for_keeping()) is not None
+        ):
+            client.add_duty(cls(client, session, record, pin).step)
+
+    # --- what locks and semaphores differ in
+
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+        """The turns of this line that hold the object, the argument for `give_back`, and the holds to record."""
+        raise NotImplementedError
+
+    def _forget(self) -> None:
+        """Removes the calling thread's hold from the record: it was lost before its acquire could return."""
+        raise NotImplementedError
+
+    # --- threads that use it
+
+    def pin_for(self, target: Target) -> Pin | None:
+        """The keeper's attachment, if the line is open and `target` is not attached itself."""
+        return None if self.is_closed or target in self._session.handles else self._pin
+
+    def _holders(self) -> list[Turn]:
+        """The turns that hold the object. Valid only if the line is found open after this call."""
+        front = self._line[: self._places]
+        return [] if front and front[0] is _OPENING else front
+
+    def holder(self, thread: int) -> Turn | None:
+        """The turn by which that thread holds the lock or a permit; of an RLock, the innermost one."""
+        for turn in self._holders():
+            if not thread or thread == turn[0]:
+                return None if self.is_closed else turn
+        return None
+
+    def is_open(self) -> bool:
+        """Whether the line is still open and the lease runs, so that what was just read from the line is valid."""
+        if self.clock() >= self._trusted_until or _getpid() != self._pid:
+            self._renew()
+        return not self.is_closed
+
+    def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
+        """As `acquire`. None: the line has closed, and it is this thread's turn to ask the group. It calls
+        `remove_turn` once it has asked, so that the waiters keep their order.
+        """
+        line = self._line
+        if not turn[2] and (not blocking or timeout == 0) and self._is_full():
+            return False
+        if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
+            self._renew()
+        if turn[2]:
+            line.insert(0, turn)
+        else:
+            line.append(turn)
+        if turn in self._holders() and not self.is_closed:
+            return True
+        seconds = 0.0 if not blocking else IDLE_S if timeout < 0 else min(timeout, IDLE_S)
+        if not self.fence:
+            seconds = min(max(seconds, OPENING_S), self._opening_s)
+        if self._wait(turn, seconds) and self.is_open():
+            return True
+        if self.hands_over(turn):
+            if turn[2] or self.is_valid():
+                return True
+            self._forget()
+        elif turn not in list(line):
+            return True  # it held the Lock, and another thread has already released it
+        self._wait(turn, IDLE_S)
+        return None
+
+    def is_valid(self) -> bool:
+        """Whether the holds that were handed over to the group are still valid."""
+        return self._client.holds_are_valid(self._session.id)
+
+    def _is_full(self) -> bool:
+        return len(self._holders()) == self._places and not self.is_closed
+
+    def _wait(self, turn: Turn, seconds: float) -> bool:
+        """Sleeps until the turn holds or, in a closed line, is first. False: it timed out, or the line has closed."""
+        line, wake, was_closed = self._line, turn[1], self.is_closed
+        until = self.clock() + seconds
+        wake.acquire(False)
+        # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
+        while turn not in (line[:1] if was_closed else self._holders()) and turn in list(line):
+            left = until - self.clock()
+            if left <= 0 or self.is_closed is not was_closed:
+                return False
+            self._client.sleep_on(wake, left)
+        return True
+
+    def leave(self, turn: Turn) -> bool:
+        """As `release`, for a turn from `holder`. False: the hold has passed to the group, and is released there."""
+        if self.clock() >= self._trusted_until:
+            self._renew()
+        has_left = self.remove_turn(turn)
+        if has_left and not self.is_closed:
+            return True
+        return not self.hands_over(turn) and has_left
+
+    def remove_turn(self, turn: Turn) -> bool:
+        """Removes the turn from the line and wakes the next. False: another thread has removed it."""
+        line = self._line
+        try:
+            line.remove(turn)
+        except ValueError:
+            return False
+        if line:
+            self._wake_front()
+        return True
+
+    def _wake_front(self) -> None:
+        """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
+        for _, wake, _ in self._line[: self._places]:
+            if wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
+                try:  # noqa: SIM105 - `suppress` would add a tenth to the cost of a turn
+                    wake.release()
+                except RuntimeError:
+                    pass
+
+    # --- the end
+
+    def hands_over(self, turn: Turn) -> bool:
+        """Closes the line, and returns whether that turn has become a hold in the group."""
+        self.close()
+        return turn in self._verdict["holder"][0]
+
+    def close(self) -> None:
+        self.is_closed = True
+        turns, held, unrecorded = self._verdict.decide("holder", self._holds_in(list(self._line)))
+        self._give_back(held)
+        self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
+        for turn in turns:
+            with contextlib.suppress(ValueError):
+                self._line.remove(turn)
+            with contextlib.suppress(RuntimeError):
+                turn[1].release()
+        self._wake_front()
+
+    # --- the service thread, which alone sets `record.kept`
+
+    def _begin(self) -> bool:
+        if self._record.kept is None:
+            self._record.kept = self
+        return self._record.kept is self
+
+    def _open(self) -> None:
+        self.remove_turn(_OPENING)
+
+    def _end(self, *, idle: bool) -> None:
+        record = self._record
+        self._pin = None
+        if record.kept is self:
+            record.kept = None
+        record.uses_left = record.uses_needed = USES if idle else min(2 * record.uses_needed, USES_MAX)
+        record.counted_since = self.clock()
+
+
+class KeptLock(Kept):
+    """A Lock or RLock."""
+
+    _record: Holds
+    _opening_s = IDLE_S
+
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+        thread, _, inner = line[0] if line else _OPENING
+        holds = [(thread, Hold(self.fence, self._session.id, 1, inner=inner))] if thread else []
+        return line[: inner + 1], thread, iter(holds)
+
+    def _forget(self) -> None:
+        self._record.forget(Hold(self.fence, self._session.id, 1))
+
+    def _end(self, *, idle: bool) -> None:
+        self._record.stay_attached(self._pin)
+        super()._end(idle=idle)
+
+
+class KeptSemaphore(Kept):
+    """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
+
+    _record: Taken
+    _opening_s = OPENING_S
+
+    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+        turns = line[: 1 if _OPENING in line else self._places]
+        permits = [(thread, self._session.id) for thread, _, _ in turns if thread]
+        return turns, len(permits), iter(permits)
+
+    def _forget(self) -> None:
+        self._record.forget(self._session.id)
+
+    def is_crowded(self) -> bool:
+        """Whether too many permits are held to go on keeping it."""
+        return self._places > HOLDERS_MAX < len(self._line)
+
+
+class Keepable(WithBlock, Proxy):
+    """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
+
+    __slots__ = ()
+
+    acquire: Callable[..., bool]
+
+    def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+        """Asks the group. `timeout`: as a Lock's. `begun`: as for `Client.call`."""
+        raise NotImplementedError
+
+    def _undo_turn(self, kept: Kept, turn: Turn) -> None:
+        """Releases a turn that was handed over to the group while its acquire was interrupted."""
+        raise NotImplementedError
+
+    def _for_log(self) -> object:
+        return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
+
+    def _join_keeping(self, kept: Kept) -> bool:
+        """Whether this proxy may use the line: the group would refuse one of another kind or value. An unattached proxy
+        adopts the keeper's attachment, since after a `delete` its own would release old holds into a new object.
+        """
+        target = self._proxy_target
+        if target.kind != kept.target.kind or target.arguments != kept.target.arguments:
+            return False
+        if (pin := kept.pin_for(target)) is not None:
+            self._proxy_target, self._proxy_pin = pin.target, pin
+        return True
+
+    def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+        """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
+        if self._proxy_target is not kept.target and not self._join_keeping(kept):
+            return self._ask_to_acquire(blocking, timeout)
+        turn = (thread, _thread.allocate_lock(), outer)
+        since = kept.clock() if timeout > 0 else 0.0
+        try:
+            granted = kept.enter(turn, blocking, timeout)
+            if granted is not None:
+                return granted
+            if outer:
+                kept.remove_turn(turn)
+                return self.acquire(blocking, timeout)
+            if timeout > 0:
+                timeout = max(timeout - (kept.clock() - since), 1e-6)  # 0 would be a call of another policy
+            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_turn, turn))
+        except BaseException:
+            is_held = kept.hands_over(turn)
+            kept.remove_turn(turn)
+            if is_held:
+                self._undo_turn(kept, turn)
+            raise
+
+    def _release_kept(self, kept: Kept, thread: int) -> bool:
+        """Releases through the line. False: the thread holds nothing there."""
+        turn = kept.holder(thread)
+        if turn is None or (self._proxy_target is not kept.target and not self._join_keeping(kept)):
+            return False
+        try:
+            return kept.leave(turn)
+        except BaseException:
+            if kept.hands_over(turn):
+                self._release_quietly()
+            raise

@@ -1,0 +1,349 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Semaphore, BoundedSemaphore, Event and Barrier: the primitives that have no owner."""
+
+from __future__ import annotations
+
+import threading as _threading
+import warnings
+from typing import TYPE_CHECKING, Any, ClassVar, Never
+
+from dthreading._client.calls import runtime
+from dthreading._client.primitives.arguments import as_count, misplaced_argument, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemaphore, Turn
+from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies.holds import generation, is_in_fork
+from dthreading._client.proxies.permits_and_tasks import PARENTS, Taking
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import (
+    ACQUIRE,
+    CHANGE,
+    END_ACTION,
+    READ,
+    RELEASE_PERMITS,
+    TRY_ACQUIRE,
+    WAIT_BARRIER,
+    WAIT_EVENT,
+    Answer,
+    CallPolicy,
+)
+from dthreading._client.session.endings import CHANGES
+from dthreading.errors import LockLost
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
+
+
+_NOT_YET = Answer(None, 0)
+_PRIVATE = Lifetime.PRIVATE
+
+_LEFT_TO_PARENT = (
+    "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
+)
+
+CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
+"""The policy of Barrier.abort and reset, which wait for a running action to end."""
+
+
+class Semaphore(Taking, Keepable):
+    """`threading.Semaphore` for all processes that use the group.
+
+    The permits of a process that dies are returned, unless the semaphore is a *counter*: once any process has released
+    more than it acquired, none is returned automatically.
+
+    Args:
+        value: how many permits there are at first.
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "Semaphore"
+    _proxy_probe = ("value", ())
+    _acquired_in: int | None = None
+    """The `generation` of the process that last acquired a permit through this proxy."""
+
+    @named_by_keyword
+    def __init__(self, value: float = 1, *, name: str | None = None) -> None:
+        if value < 0:
+            raise ValueError("semaphore initial value must be >= 0")
+        self._proxy_init(name, as_count(value))
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Acquire a permit. Returns False if none could be had at once, or in time."""
+        if not blocking and timeout is not None:
+            raise ValueError("can't specify timeout for non-blocking acquire")
+        seconds = timeout_in_seconds(timeout)
+        waits = bool(blocking) and seconds != 0
+        limit = -1 if seconds is None else seconds
+        if not self._proxy_settled:
+            self._proxy_settle()  # the process may keep it through another proxy
+        if (kept := self._proxy_taken.kept) is not None:
+            if not self._proxy_taken.has_own() and not kept.is_crowded():
+                self._acquired_in = generation()
+                return self._acquire_kept(kept, runtime.thread_token(), 0, waits, limit)
+            if kept.fence:
+                kept.close()
+        return self._ask_to_acquire(waits, limit)
+
+    def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+        arguments, policy = (blocking, runtime.thread_token()), ACQUIRE if blocking else TRY_ACQUIRE
+        seconds = None if timeout < 0 else timeout
+        answer = _NOT_YET
+        try:
+            answer = self._proxy_call("acquire", arguments, policy, seconds, begun=begun)
+            if answer.value is True:
+                self._proxy_taken.note(answer.session)
+                self._acquired_in = generation()
+                if self._proxy_target.arguments[0]:  # else it is a counter
+                    KeptSemaphore.consider(self._proxy_taken, self._proxy_pin)
+            return answer.value is True
+        except BaseException:
+            if answer.value is True:
+                self._release_quietly(lambda: Semaphore.release(self))
+            raise
+
+    def _undo_turn(self, kept: Kept, turn: Turn) -> None:  # noqa: ARG002 - used by locks
+        if kept.is_valid():
+            self._release_quietly(lambda: Semaphore.release(self))
+
+    def _before_exit(self) -> tuple[Any, ...]:
+        if self._acquired_in not in {None, generation()}:
+            # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
+            raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target))
+        if not self._proxy_settled or self._proxy_target.lifetime == _PRIVATE:
+            return ()
+        kept = self._proxy_taken.kept
+        return self._proxy_taken.release_count, kept, kept and kept.holder(runtime.thread_token())
+
+    def _exit_interrupted(self, before: tuple[Any, ...] | None) -> None:
+        # Permits are anonymous, so one whose release may have been sent must not be released again.
+        if before:
+            release_count, kept, turn = before
+            is_held = release_count == self._proxy_taken.release_count and (turn is None or kept.hands_over(turn))
+        else:
+            is_held = before is None
+        if is_held:
+            self._release_quietly()
+
+    def release(self, n: float = 1) -> None:
+        """Release `n` permits, and wake as many waiters, in arrival order.
+
+        Raises:
+            LockLost: their session has ended and returned them, or they belong to the process that forked this one.
+                Only those that were not lost are released.
+            OutcomeUnknown: the session ended during the call; they were released once or not at all.
+
+        """
+        if n < 1:
+            raise ValueError("n must be one or more")
+        if not self._proxy_settled:
+            self._proxy_settle()  # as in `acquire`
+        if (kept := self._proxy_taken.kept) is not None and kept.fence:
+            if n == 1 and self._release_kept(kept, runtime.thread_token()):
+                return
+            kept.close()
+        with self._proxy_giving(as_count(n)) as parts:
+            while parts:
+                taken_in, count = parts[0]
+                if not taken_in and self._proxy_taken.forker_held:
+                    self._release_parents(count)
+                else:
+                    self._proxy_call("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
+                parts.popleft()
+
+    def _release_parents(self, n: int) -> None:
+        """For a forked child that may have reached its parent's `finally: release()`. The group accepts that only for a
+        counter. A refusal raises, except in a fork hook, as for locks.
+        """
+        try:
+            self._proxy_call("release", (n, PARENTS), CHANGE)
+        except LockLost as lost:
+            if not is_in_fork():
+                raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target)) from lost
+
+    @property
+    def _value(self) -> int:
+        """The number of free permits: private in `threading`, but widely read."""
+        return int(self._proxy_call("value", (), READ).value)
+
+    def _shown_value(self) -> str:
+        value = self._proxy_peek("value")
+        return "unknown" if value is None else str(value)
+
+    def __repr__(self) -> str:
+        return self._proxy_repr(f"value={self._shown_value()}")
+
+
+class BoundedSemaphore(Semaphore):
+    """`threading.BoundedSemaphore`: a release too many is a ValueError, and changes nothing."""
+
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "BoundedSemaphore"
+
+    @property
+    def _initial_value(self) -> int:
+        return int(self._proxy_target.arguments[0])
+
+    def _shown_value(self) -> str:
+        return f"{super()._shown_value()}/{self._initial_value}"
+
+
+class Event(Proxy):
+    """`threading.Event` for all processes that use the group.
+
+    is_set() asks the group each time: a loop `while not stop.is_set()` makes one round trip per iteration.
+
+    Args:
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "Event"
+    _proxy_probe = ("is_set", ())
+    __slots__ = ("__dict__", "_local_readable")
+    _local_readable: Any
+    """While the event is local: `_local`, or None once that is closed."""
+
+    def __init__(self, *misplaced: Never, name: str | None = None) -> None:
+        if misplaced:
+            raise misplaced_argument(self, misplaced[0])
+        self._proxy_init(name)
+
+    def is_set(self) -> bool:
+        """Whether the flag is set."""
+        return bool(self._proxy_call("is_set", (), READ).value)
+
+    def isSet(self) -> bool:  # noqa: N802 - the standard library's
+        """Deprecated: `is_set`."""
+        warnings.warn("isSet() is deprecated, use is_set() instead", DeprecationWarning, stacklevel=2)
+        return self.is_set()
+
+    def set(self) -> None:
+        """Set the flag. All current waiters wake, even if it is cleared again at once."""
+        self._proxy_call("set", (), CHANGE)
+
+    def clear(self) -> None:
+        """Clear the flag."""
+        self._proxy_call("clear", (), CHANGE)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the flag is set. Returns False on timeout."""
+        seconds = timeout_in_seconds(timeout)
+        if seconds == 0:
+            return self.is_set()
+        return self._proxy_call("wait", (runtime.thread_token(),), WAIT_EVENT, seconds).value is True
+
+    def __repr__(self) -> str:
+        up = self._proxy_peek("is_set")
+        state = "unknown" if up is None else "set" if up else "unset"
+        return self._proxy_repr(state)
+
+
+class Barrier(Proxy):
+    """`threading.Barrier` for all processes that use the group.
+
+    It breaks if a waiting process ends. The last to arrive of the parties that have an action runs it, in its own
+    process, while the others wait. If the action fails, or its process dies, the barrier breaks.
+
+    Args:
+        parties: how many must arrive.
+        action: called by one of them when all have arrived, before any returns.
+        timeout: the default timeout of wait().
+        name: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading"
+    _proxy_kind: ClassVar = "Barrier"
+    _proxy_probe = ("state", ())
+
+    @named_by_keyword
+    def __init__(
+        self,
+        parties: float,
+        action: Callable[[], object] | None = None,
+        timeout: float | None = None,
+        *,
+        name: str | None = None,
+    ) -> None:
+        if parties < 1:
+            _threading.Barrier(0)  # raises what the running version raises; older ones accept it
+        self._action = action
+        self._timeout = timeout
+        self._proxy_init(name, as_count(parties))
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait for all parties.
+
+        Returns:
+            The order of arrival, from 0 to parties - 1.
+
+        Raises:
+            BrokenBarrierError: a party timed out or its process died, or the barrier was aborted or reset.
+
+        """
+        seconds = timeout_in_seconds(self._timeout if timeout is None else timeout)
+        arguments = (self._action is not None, runtime.thread_token())
+        return self._pass_barrier(lambda: self._proxy_call("wait", arguments, WAIT_BARRIER, seconds))
+
+    def _pass_barrier(self, wait: Callable[[], Answer]) -> int:
+        """Calls `wait`, and runs the action if the group picks this party."""
+        acts, session = False, 0
+        try:
+            (index, acts), session = wait()
+            if acts:
+                assert self._action is not None, "only a party with an action is picked to run one"
+                self._action()
+                self._proxy_call("action_done", (True,), END_ACTION, within=session)
+                acts = False
+            return int(index)
+        except BaseException:
+            if acts:
+                self._fail_action(session)
+            raise
+
+    def _fail_action(self, session: int) -> None:
+        """Reports that the action has failed, or that its success could not be reported. All other parties wait for
+        this, so further interrupts are swallowed; the caller raises the first error.
+        """
+        for _ in range(INTERRUPTS_MAX):
+            try:
+                self._proxy_call("action_done", (False,), END_ACTION, within=session)
+            except Exception as error:  # noqa: BLE001 - the action has already ended, or the group is unreachable
+                logger.debug("%r: the end of an action was not taken: %s", self._proxy_target, error)
+            except BaseException:  # noqa: BLE001, S112 - see above
+                continue
+            return
+
+    def reset(self) -> None:
+        """Return to the initial state. Current waiters get BrokenBarrierError."""
+        self._proxy_call("reset", (), CHANGE_IN_TURN)
+
+    def abort(self) -> None:
+        """Break the barrier: current and future waiters get BrokenBarrierError until it is reset."""
+        self._proxy_call("abort", (), CHANGE_IN_TURN)
+
+    @property
+    def parties(self) -> int:
+        """How many must arrive."""
+        return int(self._proxy_target.arguments[0])
+
+    @property
+    def n_waiting(self) -> int:
+        """How many are waiting now."""
+        return int(self._proxy_call("state", (), READ).value[1])
+
+    @property
+    def broken(self) -> bool:
+        """Whether it is broken."""
+        return bool(self._proxy_call("state", (), READ).value[2])
+
+    def __repr__(self) -> str:
+        state = self._proxy_peek("state")
+        shown = "unknown" if state is None else "broken" if state[2] else f"waiters={state[1]}/{state[0]}"
+        return self._proxy_repr(shown)

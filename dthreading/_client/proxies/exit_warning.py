@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warns when queued items are lost because the last process of a program ends: on the embedded group, unnamed objects
+end with it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.discovery import embedded
+from dthreading._client.discovery.admin_client import ask_server
+from dthreading._client.process.logger import logger
+from dthreading._client.settings import config
+from dthreading.errors import DThreadingError
+
+__all__ = ["note_unnamed_queue"]
+
+
+ANSWER_S: Final = 1.0
+"""How long an exiting process waits for each step of the group's answer."""
+
+_has_queues = False
+"""Whether an unnamed queue was made that others may share."""
+
+
+def note_unnamed_queue() -> None:
+    """Notes that an unnamed queue was made that others may share."""
+    global _has_queues  # noqa: PLW0603 - a fact of the process
+    _has_queues = True
+
+
+def _warn_of_lost_items() -> None:
+    if not _has_queues or not config.current().embedded:
+        return
+    left = []
+    with contextlib.suppress(OSError, DThreadingError):  # no group runs, or one of version 0.1.0 that has no answer
+        left = ask_server(config.current(), embedded.server_name(), "ends", (), ANSWER_S)
+    if left:
+        queues = ", ".join(f"{kind} {name!r} ({items})" for kind, name, items in left)
+        kind, name, _ = left[0]
+        logger.warning(
+            "items end with this process, the last one that used their queue: %s. Name it, as in %s(name=%r), and the"
+            " next run finds them", queues, kind, name,
+        )  # fmt: skip
+
+
+runtime.exit_hooks.append(_warn_of_lost_items)

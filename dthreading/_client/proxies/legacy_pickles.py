@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Pickles of version 0.1.0, which name objects of the embedded group under the path of the script that made them.
+
+A name now belongs to a project. Only the group knows which objects have moved there, so it is asked.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.discovery import embedded
+from dthreading._client.discovery.admin_client import ask_server
+from dthreading._client.settings import config
+from dthreading._client.settings.projects import program
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from dthreading._client.session.calls import Target
+
+__all__ = ["SERVERS", "namespace_of", "stayed"]
+
+SERVERS: Final = ()
+"""The embedded group's servers in such a pickle. Newer ones have "", which version 0.1.0 reads the same way."""
+
+stayed: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
+"""Targets that are still under a script's path. They are pickled the old way, so that they are looked up again."""
+
+
+def namespace_of(namespace: str, name: str, kind: str, lifetime: int) -> str:
+    """The namespace in which the object of such a pickle is now."""
+    settings = config.bind()
+    if settings.servers or lifetime != Lifetime.NAMED or namespace == settings.namespace:
+        return namespace
+    server = embedded.server_name()
+    try:
+        return str(ask_server(settings, server, "home", (namespace, name, kind, program())))
+    except GroupUnreachable:
+        ask_server(settings, server, "status", ())  # if this works, a 0.1.0 replica runs and knows no "home"
+        return namespace

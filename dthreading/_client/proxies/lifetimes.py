@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How long this process stays attached to an object: until its last proxy here is gone (a while longer if it was sent
+to another process), or until somebody deletes it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import weakref
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.connection.unused_objects import is_collecting
+from dthreading._client.discovery.admin_client import ask_any
+from dthreading._client.process.os_calls import monotonic
+from dthreading._client.proxies.process_records import stop_keeping
+from dthreading._client.settings import config
+from dthreading._client.settings.projects import place_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.session.calls import Target
+
+__all__ = ["Pin", "delete", "travelling"]
+
+travelling: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
+"""Private objects that were pickled or forked, and that another process may be about to attach."""
+
+
+class Pin:
+    """Keeps a target attached. Its proxy holds the reference, so the target is detached when the proxy is collected."""
+
+    __slots__ = ("__weakref__", "target")
+
+    def __init__(self, target: Target) -> None:
+        self.target = target
+
+    def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_ending():
+            return  # the end of the session detaches everything, and this module's globals may be gone
+        _drop_or_linger(self.target, weakref.ref(self) if is_collecting() else None)
+
+
+def _drop_or_linger(target: Target, pin: Callable[[], object] | None) -> None:
+    if target in travelling:
+        _lingering.append((monotonic(), target, pin))
+    else:
+        runtime.drop(target, pin)
+    while _lingering and _lingering[0][0] + LINGER_S <= monotonic():
+        with contextlib.suppress(IndexError):  # somebody else was faster
+            runtime.drop(*_lingering.popleft()[1:])
+
+
+LINGER_S: Final = 60.0
+"""How long a private object that was pickled or forked outlives its last proxy here: the other process may not have
+attached yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs.
+"""
+
+_lingering: Final[deque[tuple[float, Target, Callable[[], object] | None]]] = deque()
+
+
+def delete(name: str, *, namespace: str | None = None) -> bool:
+    """Deletes the object of that name, whatever its state; its waiters get `ObjectGone`. For operators.
+
+    Args:
+        name: the object's name.
+        namespace: where it lives. The default is that of a `Lock(name=name)` made on the same line.
+
+    Returns:
+        Whether there was one.
+
+    """
+    settings = config.bind()
+    if namespace is None and settings.by_project:
+        caller = sys._getframe(1)  # noqa: SLF001 - the only way to see whose project it is
+        namespace = place_of(caller.f_globals, caller.f_code.co_filename).namespace(named=True)
+    stop_keeping()  # else a new proxy could use the kept old object before the recall arrives
+    return bool(ask_any(settings, "delete", (settings.namespace if namespace is None else namespace, name)))

@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private objects stay in their process until they are shared: pickled, inherited by a fork, or asked for a `fence`.
+Until then no other process can reach them, so they wrap the interpreter's own primitives and cost about the same.
+
+Each class that supports this has a subclass, derived from `Local`, which its private objects have while they are local.
+To share an object (a *move*), a *twin* is made in the group and given the object's state, holders and waiters. The
+object then takes over the twin's name and gets its ordinary class back, so shared objects pay nothing for any of this.
+
+A call that is under way during the move finds the local object closed, and continues in the group.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import operator
+import os
+import weakref
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from dthreading._client.naming.names import Name, mint, name_at
+from dthreading._client.proxies.local_classes import LocalClass
+from dthreading._client.proxies.proxy import Proxy, local_class_of, remember
+from dthreading._client.settings import config
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = [
+    "Local",
+    "busy",
+    "forget",
+    "has_warning",
+    "local_objects",
+    "moving",
+    "moving_twin",
+    "share",
+    "share_timeout_s",
+    "sharing",
+]
+
+sharing: Final = _thread.RLock()
+"""Held while an object moves. A thread that needs the outcome of the move waits for it."""
+
+local_objects: Final[set[weakref.ref[Local]]] = set()
+"""All local objects. Set operations are atomic here, since the objects define no `__hash__`."""
+
+forget: Final = local_objects.discard
+
+moving: Final[dict[int, Proxy]] = {}
+"""The twins of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
+
+_TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_generation")
+"""The attributes that tie a proxy to its object in the group."""
+
+
+def moving_twin(proxy: Local) -> Proxy | None:
+    """The proxy's twin, if it is moving. Ignores an entry left by an interrupt for an earlier object with that id."""
+    twin = moving.get(id(proxy))
+    return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
+
+
+def has_warning(proxy: Proxy) -> bool:
+    """Whether a PrivateNameWarning is still due at the proxy's first use."""
+    return proxy._local_site is None and proxy._proxy_named.warning is not None
+
+
+class Local(Proxy, metaclass=LocalClass):
+    """An object that nobody outside this process can reach. Its class has the layout of the shared one."""
+
+    __slots__ = ()
+
+    _local_methods: ClassVar[Callable[[type[Proxy]], Any]]
+    """Gets from a class the methods that this local class overrides."""
+    _local_replaces: ClassVar[Any]
+    """Those methods of the shared class, as they were at import: see `proxy._local_of`."""
+
+    def __init_subclass__(cls, *, shared: type[Proxy] | None = None) -> None:
+        super().__init_subclass__()
+        if shared is not None:
+            shared._local_shared = shared  # for calls that are under way when it moves
+            own = [name for name in dir(shared) if getattr(cls, name, None) is not getattr(shared, name, None)]
+            cls._local_methods = operator.attrgetter("__init__", *(name for name in own if not name.startswith("_")))
+            cls._local_replaces = cls._local_methods(shared)
+            local_class_of[shared] = cls
+        if hasattr(cls, "_local_shared"):
+            for name in ("__module__", "__name__", "__qualname__", "__doc__"):
+                setattr(cls, name, getattr(cls._local_shared, name))
+
+    def _local_arguments(self) -> tuple[Any, ...]:
+        """The arguments with which the twin is made."""
+        return ()
+
+    def _local_move(self) -> None:
+        """Moves the object to the group; `sharing` is held. If this raises, the object stays local and unchanged."""
+        raise NotImplementedError
+
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
+        """Prepares for a fork. False: the object has state that must be moved to the group now."""
+        return False
+
+    def _local_inherited(self, why: object) -> None:
+        """Called in a forked child if the object could not be shared: it becomes the child's own."""
+        raise NotImplementedError
+
+    # --- its name, made on demand
+
+    def _local_name(self) -> Name:
+        site = self._local_site
+        if site is not None:
+            self._proxy_named = name_at(site, id(self))
+            self._local_site = None
+        return self._proxy_named
+
+    def _local_seed(self, seed: str) -> None:
+        """Sets the seed from which parent and child derive the same name."""
+        site = self._local_site
+        if site is not None and not site[3]:
+            self._local_site = (site[0], site[1], site[2], seed)
+
+    def _local_rename(self, named: Name) -> None:
+        """Renames the object, which is possible while the group does not know it."""
+        self._local_site = None
+        self._proxy_named = named
+        for name in _TWINS:
+            with contextlib.suppress(AttributeError):
+                delattr(self, name)
+        self._proxy_settled = False
+
+    def _local_make_target(self) -> None:
+        """Gives the object the name and target that it will have when it is shared."""
+        if not hasattr(self, "_proxy_target"):
+            self._local_shared._proxy_set_name(self, self._local_name(), self._local_arguments())
+
+    def _proxy_get_name(self) -> str:
+        if not hasattr(self, "_proxy_target"):
+            with sharing:
+                if isinstance(self, Local):  # else it has just moved
+                    self._local_make_target()
+        return self._proxy_target.name
+
+    def _proxy_settle(self) -> None:
+        """Shares the object, because a method of the shared class was called on it, as by `map(Queue.get, queues)`."""
+        share(self)
+        if not self._proxy_settled:
+            self._proxy_settle()
+
+    # --- the moment in which it is shared
+
+    def _local_twin(self) -> Any:
+        """Makes the proxy of the twin, which only the caller knows so far."""
+        twin = self._local_shared._proxy_with_name(self._local_name(), self._local_arguments())
+        twin._proxy_revived(self._proxy_state())
+        return twin
+
+    def _local_become(self, twin: Proxy) -> None:
+        """Copies the twin's target and records. The local state is still the valid one."""
+        for name in _TWINS:
+            if hasattr(twin, name):
+                setattr(self, name, getattr(twin, name))
+        remember(self)
+
+    def _local_abort_move(self) -> None:
+        """After a failed move, takes a new name: the group may still know the old twin."""
+        self._local_rename(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        twin = moving_twin(self)
+        if twin is not None:
+            return twin.__reduce_ex__(protocol)
+        share(self)
+        return self.__reduce_ex__(protocol)
+
+
+def share_timeout_s() -> float:
+    """How long a fork or a pickle waits for the group, on top of `patience`. An unreachable group must not block a
+    fork, but the embedded one may have to be started first, which takes a while on a busy machine.
+    """
+    settings = config.bind()
+    return settings.lease if settings.embedded else 1e-3
+
+
+_NEVER: Final = contextlib.nullcontext()
+
+
+def busy(proxy: object) -> Any:
+    """The lock under which a private object runs user code (a barrier's action). That code may need `sharing`, so a
+    move takes this lock first.
+    """
+    return getattr(proxy, "_local_busy", _NEVER)
+
+
+def share(proxy: Proxy, named: Name | None = None) -> None:
+    """Moves a local object to the group.
+
+    Args:
+        proxy: the object; one that is already shared is left alone.
+        named: its name in the group, in place of its own.
+
+    Raises:
+        GroupUnreachable: the group did not answer; the object stays local.
+        TypeError: it is a queue with an item that cannot be sent, and stays local.
+
+    """
+    with busy(proxy), sharing:
+        if isinstance(proxy, Local):
+            forget(weakref.ref(proxy))
+            if named is not None:
+                proxy._local_rename(named)
+            try:
+                proxy._local_move()
+            finally:
+                if isinstance(proxy, Local):
+                    local_objects.add(weakref.ref(proxy, forget))
+
+
+if hasattr(os, "register_at_fork"):
+    # No move is half done at a fork. The hooks are C functions, so no interrupt can split them.
+    os.register_at_fork(
+        before=sharing.acquire,
+        after_in_parent=sharing.release,
+        after_in_child=sharing._at_fork_reinit,  # type: ignore[attr-defined]
+    )

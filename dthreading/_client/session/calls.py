@@ -1,0 +1,269 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The data of a call: its `CallPolicy`, its `Target` object, its state while it is pending, and its call slot.
+
+The policies say how each operation behaves at a timeout, an interrupt, and the loss of its session (see `endings`).
+"""
+
+from itertools import count
+from typing import Any, Final, NamedTuple, Protocol
+
+from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
+from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
+
+__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "PendingCall", "Question", "Target", "turns"]
+
+_NONE: Final = -1
+_ERROR: Final = int(Status.ERROR)
+_PARKED: Final = int(Status.PARKED)
+
+turns: Final = count(1)
+"""The source of `PendingCall.turn`."""
+
+
+class CallPolicy(NamedTuple):
+    """How a call behaves when something goes wrong. The constants below form the table of all operations."""
+
+    parks: bool
+    """It may wait in the replicated state. If not: GroupUnreachable after one lease without an answer."""
+    on_lost: Ending
+    """What its caller gets if the session ends."""
+    patience: bool = False
+    """If no reply comes within timeout + patience, it returns False and is undone."""
+    interrupt_keeps: bool = False
+    """On KeyboardInterrupt it is withdrawn, and the interrupt is raised only once the lock is held again."""
+    hands_out: bool = False
+    """It grants something, which an undo takes back; that undo is answered with an error."""
+    carries_item: bool = False
+    """Its answer carries an item, which goes back to its object unless it is acknowledged."""
+    uses_up: bool = False
+    """The caller consumes the item, so it is acknowledged at once: it must not be delivered again if this process exits
+    before its next call.
+    """
+    silent: bool = False
+    """It returns no value, so a finalizer that runs in the service thread does not wait for it."""
+    early: bool = False
+    """The leader may answer it before it is chosen. Its caller goes on, and the session keeps it until then."""
+    expired: str = ""
+    """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
+
+
+ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=TAKES)
+TRY_ACQUIRE: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES)
+REENTER: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=USES)
+"""acquire of an RLock by the thread that holds it."""
+TRY_REENTER: Final = CallPolicy(parks=False, hands_out=True, on_lost=USES)
+RELEASE: Final = CallPolicy(parks=False, on_lost=USES, early=True)
+"""release, release_save, notify."""
+RESTORE: Final = CallPolicy(parks=True, hands_out=True, on_lost=USES)
+"""acquire_restore."""
+WAIT_CONDITION: Final = CallPolicy(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
+"""Its item is the notification, which goes to another waiter unless it is acknowledged."""
+PUT: Final = CallPolicy(parks=True, on_lost=CHANGES, expired="full")
+OFFER: Final = CallPolicy(parks=True, hands_out=True, on_lost=CHANGES)
+"""A coroutine's put, which an undo takes back."""
+PUT_NOWAIT: Final = CallPolicy(parks=False, on_lost=CHANGES)
+PUT_SIMPLE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
+"""Into a queue that is never full."""
+CHANGE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
+"""Event.set and clear, task_done, shutdown, set_maxsize."""
+RELEASE_PERMITS: Final = CHANGE._replace(early=True)
+END_ACTION: Final = CallPolicy(parks=False, on_lost=ACTS, silent=True)
+GET: Final = CallPolicy(parks=True, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True, expired="empty")
+GET_NOWAIT: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True)
+WAIT_BARRIER: Final = CallPolicy(parks=True, hands_out=True, on_lost=GATHERS, expired="broken")
+WAIT_EVENT: Final = CallPolicy(parks=True, patience=True, on_lost=TAKES)
+JOIN: Final = CallPolicy(parks=True, on_lost=TAKES)
+READ: Final = CallPolicy(parks=False, on_lost=TAKES)
+CALL: Final = CallPolicy(parks=False, on_lost=CHANGES)
+"""A method of a user's own class, which does not wait."""
+CALL_GUARDED: Final = CallPolicy(parks=True, on_lost=CHANGES)
+"""A method that may wait at a guard. Returns False at a timeout."""
+
+
+class Target:
+    """The replicated object behind a proxy. Two targets are two attachments, even if all their fields are equal.
+
+    `known` is set once a call on it was answered. After that a private object is never created again.
+    """
+
+    __slots__ = ("__weakref__", "arguments", "create", "kind", "known", "lifetime", "name", "namespace")
+
+    def __init__(
+        self, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int, *, create: bool = True
+    ) -> None:
+        self.namespace = namespace
+        self.name = name
+        self.kind = kind
+        self.arguments = arguments
+        self.lifetime = lifetime
+        self.create = create
+        self.known = False
+
+    def described(self) -> tuple[Any, ...]:
+        """The fields of an `Attach` message for it."""
+        create = self.create and not (self.known and self.lifetime == Lifetime.PRIVATE)
+        return self.namespace, self.name, self.kind, self.arguments, int(self.lifetime), create
+
+    def __repr__(self) -> str:
+        return f"{self.kind} {self.name!r}"
+
+
+class Answer(NamedTuple):
+    """The result of a call, and the session that got it (0: none). A hold is valid in that session only."""
+
+    value: Any
+    session: int
+
+
+class Question(NamedTuple):
+    """A request, which may be retried in several sessions. The fields are the arguments of `Client.call`."""
+
+    target: Target
+    operation: str
+    arguments: tuple[Any, ...]
+    policy: CallPolicy
+    others: tuple[Target, ...] = ()
+    within: int = 0
+
+
+class CallSession(Protocol):
+    """The methods of `ClientSession` that are reached through a call. A protocol, to avoid an import cycle."""
+
+    id: int
+    why_over: str
+
+    def answered(self, call: "PendingCall", reply: Reply, now: float) -> bool: ...
+    def finish(self, call: "PendingCall") -> None: ...
+    def received(self, call: "PendingCall") -> bool: ...
+    def reclaim(self, call: "PendingCall") -> None: ...
+    def withdraw(self, call: "PendingCall", code: str = "") -> None: ...
+    def abandon(self, call: "PendingCall") -> None: ...
+    def holds(self, now: float) -> bool: ...
+    def runs(self, now: float) -> bool: ...
+    def in_doubt(self, now: float) -> bool: ...
+    def in_flight(self) -> int: ...
+    def lent(self) -> int: ...
+
+
+class PendingCall:
+    """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking`, `read_until`, `is_long` and
+    `is_deadlocked` belong to `dthreading._client.connection`; this package does not use them.
+    """
+
+    __slots__ = (
+        "abandoned", "arguments", "call_slot", "due", "error", "finished", "frame", "is_copy", "is_deadlocked",
+        "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy", "read_until", "reading",
+        "sent", "session", "settled", "status", "taking", "target", "tell", "turn", "unconfirmed", "unwaited", "value",
+        "wake", "withdrawn", "within",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        target: Target,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        others: tuple[Target, ...] = (),
+        tell: bool = False,
+        wake: Any = None,
+        within: int = 0,
+    ) -> None:
+        self.target = target
+        self.operation = operation
+        self.arguments = arguments
+        self.policy = policy
+        self.others = others
+        self.tell = tell
+        self.wake = wake
+        self.reading: Any = None
+        self.taking = False
+        self.read_until = 0.0
+        self.is_long = self.is_deadlocked = False
+        self.session: CallSession | None = None
+        self.call_slot: CallSlot | None = None
+        self.number = 0
+        self.frame = b""
+        self.sent = False
+        """It may have left this process. Never reset."""
+        self.noted = False
+        """There was no connection when it began, and its caller does not wait for an answer."""
+        self.abandoned = False
+        """Its caller has stopped waiting."""
+        self.unwaited = False
+        """No caller waits for it: the thread that settles it frees its call slot."""
+        self.turn = 0
+        """If not 0, its caller may make further calls before it is chosen. Such calls are resent in this order."""
+        self.unconfirmed: PendingCall | None = None
+        """After an early answer, the copy of this call that keeps the call slot until the log has answered too."""
+        self.is_copy = False
+        self.due = 0.0
+        """For a caller without a timer of its own: the call is withdrawn if it is not sent by then. 0: never."""
+        self.withdrawn = False
+        """It has timed out, and its caller waits only for the final answer."""
+        self.finished = False
+        """Its caller has the answer, and the call slot is free."""
+        self.parked_at: float | None = None
+        self.settled = False
+        """Set last, after the outcome: `status` and `value`, or `lost`, or `error`."""
+        self.status = _NONE
+        self.value: Any = None
+        self.lost = False
+        self.within = within
+        """If not 0, the session that granted what this call depends on. It is made in no other."""
+        self.error: Exception | None = None
+        """It could not be sent at all."""
+
+    def __str__(self) -> str:
+        return f"{self.operation} of {self.target}"
+
+    def record(self, status: int, value: Any, now: float) -> None:
+        """Records the status and value of a reply."""
+        if status != _ERROR:
+            self.target.known = True
+        elif self.withdrawn and self.policy is CALL_GUARDED and value == WITHDRAWN:  # while a host ran it
+            self.status, self.value, self.settled = Status.OK, False, True
+            return
+        if status != _PARKED:
+            self.status = status
+            self.value = value
+            self.settled = True
+        elif self.parked_at is None:
+            self.parked_at = now
+
+    def copy(self) -> "PendingCall":
+        """An unwaited copy of this call, on the same call slot."""
+        copy = PendingCall(self.target, self.operation, self.arguments, self.policy, self.others)
+        copy.session, copy.call_slot, copy.number = self.session, self.call_slot, self.number
+        copy.frame, copy.turn = self.frame, self.turn
+        copy.sent = copy.unwaited = copy.is_copy = True
+        return copy
+
+    def undone_by(self, reply: Reply) -> bool:
+        """Whether `reply` confirms the undo of this call, as opposed to a grant that was already in flight."""
+        if reply.number != self.number or reply.status == Status.PARKED:
+            return False
+        return not (self.policy.hands_out and reply.status == Status.OK and reply.value is not False)
+
+
+class CallSlot:
+    """Carries one call at a time, and numbers its calls."""
+
+    __slots__ = ("call", "index", "number", "unacknowledged", "undo")
+
+    def __init__(self, index: int) -> None:
+        self.index = index
+        self.number = 0
+        self.call: PendingCall | None = None
+        """The last call here; in a free call slot it is finished, or None."""
+        self.undo: PendingCall | None = None
+        """A call whose undo is not confirmed yet. Until it is, the call slot is not lent out."""
+        self.unacknowledged = 0
+        """The number of the last answer, if it carried an item; 0: none."""
+
+    @property
+    def pending(self) -> PendingCall | None:
+        """The call that waits for an answer here."""
+        call = self.call
+        if call is not None and call.unconfirmed is not None:
+            call = call.unconfirmed
+        return None if call is None or call.settled else call

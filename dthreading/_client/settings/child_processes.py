@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Hands the settings and the program's project down to children of `multiprocessing`.
+
+A forked child has both, and a spawned one has its parent's environment. But a child of a fork server has the
+environment that the server was started with, perhaps before `configure()` was called.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any, Final
+
+from dthreading._client.settings import projects
+
+__all__ = ["install"]
+
+PREFIX: Final = "DTHREADING_"
+
+
+class _Inheritance:
+    """Placed in the configuration that `multiprocessing` hands down to each child, which unpickles it before its
+    arguments.
+    """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        settings = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
+        return _unpack, (projects.program(), settings)
+
+
+def _unpack(program: str, settings: dict[str, str]) -> _Inheritance:
+    for name in [name for name in os.environ if name.startswith(PREFIX) and name not in settings]:
+        del os.environ[name]
+    os.environ.update(settings)
+    projects.inherit(program)
+    return _Inheritance()
+
+
+def install() -> None:
+    """Makes future children of this process inherit them, if `multiprocessing` is imported."""
+    process = sys.modules.get("multiprocessing.process")
+    if process is not None:
+        process.current_process()._config.setdefault("dthreading", _Inheritance())  # noqa: SLF001 - there is no other way

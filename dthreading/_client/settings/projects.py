@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The default namespaces: which programs share an object when nothing is configured.
+
+**An unnamed object belongs to the file that makes it, a named one to that file's project.** The processes that import
+the file share the first, the programs of the project the second.
+
+- A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
+  is none, the folder above its packages.
+- What installed code makes belongs to the project that uses it.
+- What was typed in has no file. Unnamed, it is that interpreter's own; named, it belongs to the project of the folder
+  that the interpreter was started in.
+- A test run is a project of its own.
+
+So a namespace is a project's folder, or a file; or `PROJECT: FILE`, where the file alone does not say whose it is.
+Neither the working folder nor the way in which a file was started or imported changes anything.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading._client.settings import runner_process
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.modules.module_names import of_run, readable
+from dthreading._system.modules.project_root import PACKAGE_FOLDER, above_packages, is_installed, marked, project_of
+from dthreading._system.start_directory import STARTED_IN
+from dthreading.wire.limits import NAME_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
+
+TYPED: Final = ("<stdin>", "<python-input-")
+"""The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
+
+_OURS: Final = PACKAGE_FOLDER + os.sep
+
+
+class Place:
+    """Where a module's source is. Looked up when it makes its first object, since its folder may be moved later."""
+
+    __slots__ = ("_is_own", "_project", "file", "module")
+
+    def __init__(self, file: str | None) -> None:
+        runner_process.notice()
+        self._is_own = False
+        """Whether the file is the user's own, so that its path determines the project."""
+        self._project = ""
+        if file is None:
+            self.file = f"typed in {os.urandom(8).hex()}"
+            self.module = ""
+            return
+        file = os.path.join(STARTED_IN, file)
+        self.file = os.path.realpath(file)
+        """Its real path."""
+        if not is_installed(file) and not is_installed(self.file):
+            self._is_own = True
+            self._project = project_of(self.file)
+        folder, name = os.path.split(os.path.splitext(self.file)[0])
+        below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
+        self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
+        """The module's import name, however it was started; "" for what was typed in."""
+
+    def namespace(self, *, named: bool) -> str:
+        """The namespace of the named, or the unnamed, objects that this module makes."""
+        if not self._project:
+            self._project = program()  # at first use, when it is known which program runs
+        run = runner_process.current()
+        project = of_run(self._project, run) if run else self._project
+        if named:
+            return _within_limit(project)
+        return _within_limit(self.file if self._is_own and not run else f"{project}: {self.file}")
+
+
+_places: Final[dict[tuple[str | None, Any], Place]] = {}
+
+
+def place_of(module: dict[str, Any], text: str) -> Place:
+    """The place of the module with these globals. `text` is the `co_filename` of the calling code."""
+    if text[:1] != "<":
+        try:
+            return _places[module["__file__"], module["__name__"]]
+        except (KeyError, TypeError):  # not cached yet, or `__file__` is missing or unhashable
+            pass
+    file = module.get("__file__")
+    if not isinstance(file, str) or file.startswith("<") or text.startswith(TYPED):
+        file = None
+    key = file, module.get("__name__")
+    place = _places.get(key)
+    return place if place is not None else _places.setdefault(key, Place(file))
+
+
+def _within_limit(namespace: str) -> str:
+    """`namespace` in a form that can be sent: paths may be longer than the limit on names."""
+    encoded = readable(namespace).encode()
+    if len(encoded) <= NAME_BYTES_MAX:
+        return encoded.decode()
+    with loading():
+        import hashlib  # noqa: PLC0415 - brings OpenSSL, which takes milliseconds, for the longest paths alone
+    digest = hashlib.sha256(encoded).hexdigest()[:32]
+    return f"{digest}...{encoded[len(digest) + 3 - NAME_BYTES_MAX :].decode(errors='ignore')}"
+
+
+def shown(namespace: str) -> str:
+    """A namespace for display: a file is shown as its project and its path in there."""
+    if not os.path.isfile(namespace):
+        return namespace
+    project = project_of(namespace)
+    return f"{project}: {os.path.relpath(namespace, project)}"
+
+
+# --- the program ---------------------------------------------------------------------------------------------------
+
+_inherited: Final[list[str]] = []
+"""The parent's program, in a child of `multiprocessing`."""
+
+
+def inherit(parents: str) -> None:
+    """Makes this process belong to its parent's program."""
+    _inherited[:] = [parents]
+
+
+def program() -> str:
+    """The project of the running program, which owns the objects that installed or typed-in code makes."""
+    if _inherited:
+        return _inherited[0]
+    main = getattr(sys.modules.get("__main__"), "__file__", None)
+    if not isinstance(main, str) or main.startswith("<"):
+        return _started_in()
+    for path in _running(main):
+        file = os.path.join(STARTED_IN, path)
+        if not is_installed(file) and not file.startswith(_OURS):
+            return project_of(os.path.realpath(file))
+    return sys.prefix  # all of it is installed: the programs of one environment are one project
+
+
+def of_typed() -> str:
+    """The namespace of names given on a command line: the same as in an interpreter started in that folder."""
+    inherit(_started_in())
+    return Place(None).namespace(named=True)
+
+
+def _started_in() -> str:
+    folder = os.path.realpath(STARTED_IN)
+    return marked(folder, everybodys=False) or folder
+
+
+def _running(main: str) -> Iterator[str]:
+    """The program's files: the main script, the script that a launcher was given, then the modules in import order."""
+    yield main
+    if getattr(sys, "argv", None) and os.path.isfile(os.path.join(STARTED_IN, sys.argv[0])):
+        yield sys.argv[0]
+    modules: list[tuple[str, Any]] = list(sys.modules.items())  # not all are modules
+    for name, module in modules:
+        # Not by getattr: modules that are loaded lazily would be loaded.
+        file = object.__getattribute__(module, "__dict__").get("__file__") if isinstance(module, ModuleType) else None
+        # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
+        if isinstance(file, str) and not name.startswith("__") and not name.endswith("customize"):
+            yield file

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the import paths of earlier releases working, for the pickles, warning filters and programs that name them."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from importlib.machinery import ModuleSpec
+
+TYPE_CHECKING = False  # `typing` is slow to import, and `import dthreading` loads this module
+if TYPE_CHECKING:
+    from types import ModuleType
+
+MOVED = {
+    "config": "settings.config",
+    "connection.client": "calls.client",
+    "connection.runtime": "calls.runtime",
+    "naming": "naming.names",
+    "primitives.complaints": "naming.warning",
+    "primitives.conditions": "primitives.conditions",
+    "primitives.lifetimes": "proxies.lifetimes",
+    "primitives.local_conditions": "local.conditions",
+    "primitives.local_locks": "local.locks",
+    "primitives.local_queues": "local.queues",
+    "primitives.local_read_write_lock": "local.read_write_lock",
+    "primitives.local_signals": "local.signals",
+    "primitives.local_simple_queue": "local.simple_queue",
+    "primitives.locks": "primitives.locks",
+    "primitives.naming": "naming.names",
+    "primitives.proxy": "proxies.proxy",
+    "primitives.read_write_lock": "primitives.read_write_lock",
+    "primitives.signals": "primitives.signals",
+    "projects": "settings.projects",
+    "proxy": "proxies.proxy",
+    "session.calls": "session.calls",
+    "session.core": "session.core",
+    "session.lease": "session.lease",
+}
+"""Maps each former name below `dthreading` to the present one below `dthreading._client`."""
+
+FORMER_NAMES = frozenset({*MOVED, *(name.partition(".")[0] for name in MOVED)})
+"""The former modules and their packages."""
+
+
+class _Importer:
+    """Imports a former module as an alias of the present one. It comes last, so it slows no other import."""
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        package, _, former = name.partition(".")
+        if package != "dthreading" or former not in FORMER_NAMES:
+            return None
+        return ModuleSpec(name, self, is_package=former not in MOVED)  # type: ignore[arg-type]  # `importlib.abc` is slow
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Selects the default module object."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        former = module.__name__.partition(".")[2]
+        if former not in MOVED:
+            vars(module)["__getattr__"] = lambda name: submodule(f"{former}.{name}")
+            return
+        if former != "config":
+            importlib.import_module("dthreading._client.loader")  # a process may unpickle a lock before it makes one
+        sys.modules[module.__name__] = importlib.import_module(f"dthreading._client.{MOVED[former]}")
+
+
+def submodule(former: str) -> ModuleType:
+    """Imports a former module that is accessed as an attribute of its package."""
+    if former not in FORMER_NAMES:
+        raise AttributeError(f"module 'dthreading' has no attribute {former!r}")
+    return importlib.import_module(f"dthreading.{former}")
+
+
+sys.meta_path.append(_Importer())

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading grant`: prints a grant, a line for a secret file that allows less than the group's secret."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import hashlib
+import os
+import secrets
+import stat
+import sys
+import time
+from typing import Any
+
+from dthreading._client.discovery.client_credentials import read_key
+from dthreading._system.platforms import IS_POSIX
+from dthreading.commands.failures import Refused
+from dthreading.commands.printing import say
+from dthreading.commands.queries import settings_of
+from dthreading.errors import NotAuthenticated
+from dthreading.wire.auth.certificates import NEEDED, make_certificate
+from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
+from dthreading.wire.auth.rights import CLIENT, OPERATOR
+
+__all__ = ["add_parser"]
+
+ID_BYTES = 4
+"""Long enough to avoid collisions; short, since it is typed to revoke the grant."""
+
+
+def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+    """Registers the subcommand."""
+    about = "print a line for a program's secret file that lets it do less than the group's secret"
+    granting = commands.add_parser("grant", parents=[common], help=about, description=about)
+    granting.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="default: client")
+    granting.add_argument(
+        "--namespace",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help='"*" is any text; may be given several times',
+    )
+    granting.add_argument("--until", default="", metavar="DATE", help="its end, in UTC: 2027-01-31 or 2027-01-31T18:00")
+    granting.add_argument("--id", default="", help="what to revoke it by (default: made up)")
+    granting.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    try:
+        line = _line(arguments)
+    except NotAuthenticated as error:
+        raise Refused(str(error)) from None
+    except ImportError:
+        raise Refused(NEEDED) from None
+    _make_output_private()
+    say(line)
+    return 0
+
+
+def _make_output_private() -> None:
+    """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
+    with contextlib.suppress(OSError, ValueError):  # no file, or another user's
+        output = sys.stdout.fileno()
+        if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
+            os.fchmod(output, 0o600)
+
+
+def _line(arguments: argparse.Namespace) -> str:
+    key = read_key(settings_of(arguments).secret)
+    if key.grant:
+        raise Refused("the secret file holds a grant itself: only the group's secret makes others")
+    if arguments.role == OPERATOR and arguments.namespace:
+        raise Refused("an operator sees the whole group: --namespace is for clients")
+    certificate, _ = make_certificate(key.secret, key.group)
+    grant = Grant(
+        group=key.group,
+        id=arguments.id or secrets.token_hex(ID_BYTES),
+        role=arguments.role,
+        namespaces=tuple(arguments.namespace),
+        until=arguments.until,
+        certificate=hashlib.sha256(certificate).hexdigest(),
+    )
+    text = str(Grant.parse(str(grant)))
+    if grant.has_ended(time.time()):
+        raise Refused(f"--until {arguments.until} has passed already (it is UTC)")
+    if len(text) > GRANT_BYTES_MAX:
+        raise Refused(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
+    return f"{text} {key_of(text, key.secret).hex()}"

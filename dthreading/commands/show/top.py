@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading top`: the page's overview, live in a terminal; printed once if the output is not a terminal."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import select
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from dthreading._client.settings.config import Settings
+from dthreading.commands.failures import Failed
+from dthreading.commands.lookup import add_projects, described, place_of
+from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
+from dthreading.commands.queries import ask_one, replicas_with_overview, settings_of
+from dthreading.wire.admin.deadlocks import format_deadlock
+
+__all__ = ["add_parser"]
+
+ABOUT: Final = "who holds, who waits and how the group fares, live; q ends it"
+
+POLL_S: Final = 1.0
+
+EVENTS_SHOWN: Final = 5
+"""The most events on a live screen, whose other lines are for the objects."""
+
+PLAIN, BOLD, FAINT, RED, YELLOW = "0", "1", "2", "1;31", "33"
+
+Line = tuple[str, str]
+"""A style, and escaped text."""
+
+
+def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+    """Registers the subcommand."""
+    watching = commands.add_parser("top", parents=[common], help=ABOUT, description=ABOUT)
+    watching.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
+    watching.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    overviews = _Overviews(settings_of(arguments), arguments.name)
+    overview = overviews.fetch()
+    if arguments.json:
+        print_json(overview)
+    elif sys.stdout is None or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
+        say("\n".join(text for _, text in _lines_of(overview)))
+    else:
+        with contextlib.suppress(KeyboardInterrupt), _screen() as is_ended:
+            _draw(_lines_of(overview, EVENTS_SHOWN))
+            while not is_ended():
+                trouble = []
+                try:
+                    overview = overviews.fetch()
+                except Failed as error:
+                    trouble = [(RED, escaped(f"This is what was last known. {error}"))]
+                _draw([*trouble, *_lines_of(overview, EVENTS_SHOWN)])
+    return 0
+
+
+class _Overviews:
+    """Fetches overviews, from one replica for as long as it answers."""
+
+    def __init__(self, settings: Settings, part: str) -> None:
+        self._settings = settings
+        self._part = part
+        self._server = ""
+
+    def fetch(self) -> Any:
+        server = self._server or replicas_with_overview(self._settings)[0]["asked"]
+        self._server = ""  # if it fails, the next call chooses again
+        overview = json.loads(ask_one(self._settings, server, "overview", self._part))
+        self._server = server
+        add_projects(self._settings, overview["objects"])
+        return overview
+
+
+@contextlib.contextmanager
+def _screen() -> Iterator[Callable[[], bool]]:
+    """Switches to the alternate screen. Yields a function that waits a moment and returns whether q was pressed."""
+    with contextlib.ExitStack() as stack:
+        has_keys = sys.platform != "win32" and sys.stdin is not None and sys.stdin.isatty()
+        if has_keys:
+            import termios  # noqa: PLC0415 - not on Windows
+            import tty  # noqa: PLC0415
+
+            stack.callback(termios.tcsetattr, sys.stdin, termios.TCSAFLUSH, termios.tcgetattr(sys.stdin))
+            tty.setcbreak(sys.stdin)
+
+        def is_ended() -> bool:
+            if not has_keys:
+                time.sleep(POLL_S)
+                return False
+            return bool(select.select([sys.stdin], [], [], POLL_S)[0]) and os.read(0, 1) in {b"q", b"Q", b""}
+
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        stack.callback(_write, "\x1b[?25h\x1b[?1049l")
+        _write("\x1b[?1049h\x1b[?25l")
+        yield is_ended
+
+
+def _draw(lines: list[Line]) -> None:
+    width, height = shutil.get_terminal_size()
+    if len(lines) > height:
+        lines = [*lines[: height - 1], (FAINT, f"... and {len(lines) - height + 1} more lines")]
+    styles = {} if not os.environ.get("NO_COLOR") else {RED: BOLD, YELLOW: PLAIN}
+    drawn = (f"\x1b[2K\x1b[{styles.get(style, style)}m{cut(text, width - 1)}\x1b[0m" for style, text in lines)
+    _write("\x1b[H" + "\n".join(drawn) + "\x1b[J")
+
+
+def _write(text: str) -> None:
+    sys.stdout.write(text)
+    sys.stdout.flush()
+
+
+def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[Line]:
+    """All of it, the most urgent first: a small terminal cuts off the end."""
+    totals = "".join(f"  {what} {count}" for what, count in overview["totals"].items())
+    lines = [(BOLD, f"{_clock(overview['at'])}  group {overview['group']}{totals}")]
+    for deadlock in overview["deadlocks"]:
+        head, *waits = format_deadlock(deadlock)
+        lines += [(RED, f"Deadlock: {head}"), *((PLAIN, f"  {wait}") for wait in waits)]
+    lines += [(YELLOW, worry) for worry in overview["worries"]]
+    for silent in overview["endangered"]:
+        has = f"; it holds {', '.join(silent['holds'])}" if silent["holds"] else ""
+        lines.append((YELLOW, f"{silent['label']} is silent: its lease ends in {silent['lease_left_s']:.0f} s{has}"))
+    for entry in overview["objects"]:
+        lines += _stuck(entry) if entry["is_stuck"] else ()
+    lines = [(style, escaped(text)) for style, text in lines]
+    members = [
+        (str(one["replica"]), one["address"], one["role"], str(one["behind"]).replace("None", "-"), one["zone"] or "-")
+        for one in overview["members"]
+    ]
+    lines += _table(("replica", "address", "role", "behind", "zone"), members)
+    events = [(_clock(event["at"]), event["text"]) for event in overview["events"][:events_max]]
+    lines += _table(("time", "within the last hour"), events)
+    columns = ("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace")
+    return lines + _table(columns, [_row(entry) for entry in overview["objects"]])
+
+
+def _stuck(entry: dict[str, Any]) -> Iterator[Line]:
+    count, since = entry["waiting"], duration_of(entry["waiters"][0])
+    yield PLAIN, ""
+    yield BOLD, f"{count} {'waits' if count == 1 else 'wait'} for {described(entry)}, {since}"
+    for each in (entry, *entry["chain"]):
+        waits = "" if each is entry else f"which waits for {described(each)}, "
+        holder = next(iter(each["holders"]), None)
+        more = f" and {len(each['holders']) - 1} more" if each["holders"][1:] else ""
+        yield PLAIN, f"  {waits}held by {who(holder) if holder else 'nobody'}{more}"
+        if holder and holder.get("line"):
+            yield YELLOW, f"    at {holder['line']}"
+
+
+def _row(entry: dict[str, Any]) -> tuple[str, ...]:
+    holder, first = ((entry[parties] or [{}])[0] for parties in ("holders", "waiters"))
+    more = f" and {len(entry['holders']) - 1} more" if entry["holders"][1:] else ""
+    return (
+        str(entry["waiting"] or "-"),
+        duration_of(first).removeprefix("for ") or "-",
+        entry["kind"],
+        entry["name"],
+        "broken" if entry["fault"] else ("kept by " if entry["is_kept"] else "") + holder.get("label", "-") + more,
+        duration_of(holder).removeprefix("for ") or "-",
+        holder.get("line", "").replace("\\", "/").rpartition("/")[2] or "-",
+        place_of(entry),
+    )
+
+
+def _table(columns: tuple[str, ...], rows: list[Any]) -> list[Line]:
+    header, *others = table_of(columns, rows)
+    return [(PLAIN, ""), (FAINT, header), *((PLAIN, row) for row in others)] if rows else []
+
+
+def _clock(moment_s: float) -> str:
+    return time.strftime("%H:%M:%S", time.localtime(moment_s))

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading why`: who holds an object, since when, at which line of which program; who waits for it; and what its
+holder waits for.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+from dthreading._client.settings.config import Settings
+from dthreading.commands.failures import Refused
+from dthreading.commands.lookup import add_name, described, find_one
+from dthreading.commands.printing import escaped, print_json, say, who
+from dthreading.commands.queries import NoAnswer, ask_one, settings_of
+from dthreading.commands.show import trace
+from dthreading.wire.admin.deadlocks import ShownDeadlock, format_deadlock
+from dthreading.wire.admin.listing import chain_of, holders_of
+from dthreading.wire.limits import PLACES_SHOWN
+
+__all__ = ["add_parser"]
+
+ABOUT: Final = "who holds an object, since when, at which line of which program, and who waits for it"
+
+ASKED_MAX: Final = 10
+"""The most threads whose stacks are fetched: the holders and the first in line."""
+
+
+def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+    """Registers the subcommand."""
+    asking = commands.add_parser("why", parents=[common], help=ABOUT, description=ABOUT)
+    add_name(asking)
+    picture = "record who holds and who waits, and write it there, as Perfetto and Chrome's tracing open it"
+    asking.add_argument("--trace", metavar="FILE", help=picture)
+    lasts = f"with --trace: for so long, or until Ctrl-C (default {trace.RECORDED_S:g})"
+    asking.add_argument("--for", dest="seconds", type=float, metavar="SECONDS", help=lasts)
+    asking.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    settings = settings_of(arguments)
+    if arguments.seconds is not None and (arguments.trace is None or not arguments.seconds >= 0):
+        raise Refused("--for takes the seconds for which --trace FILE records")
+    answer, entry = find_one(settings, arguments)
+    if arguments.trace is not None:
+        trace.record(settings, answer, entry, arguments)
+        return 0
+    _add_stacks(settings, answer, entry)
+    chain = []
+    with contextlib.suppress(NoAnswer):
+        chain = list(chain_of(entry, ask_one(settings, answer["asked"], "locks", "")))
+    places = {(each["namespace"], each["name"]) for each in (entry, *chain)}
+    deadlocks = [
+        deadlock
+        for deadlock in answer.get("deadlocks", ())
+        if any((wait["namespace"], wait["name"]) in places for wait in deadlock["waits"])
+    ]
+    if arguments.json:
+        waits_for = [{key: each[key] for key in ("kind", "namespace", "name", "holders")} for each in chain]
+        print_json({"asked": answer["asked"], "object": entry, "holder_waits_for": waits_for, "deadlocks": deadlocks})
+    else:
+        for line in _lines(entry, chain, deadlocks):
+            say(escaped(line))
+    return 0
+
+
+def _add_stacks(settings: Settings, answer: dict[str, Any], entry: dict[str, Any]) -> None:
+    """Adds their stacks to holders and waiters, as `places`. Only the replica that a program is connected to can ask
+    it, so each is tried.
+    """
+    entry["holders"] = holders_of(entry)
+    parties = [party for party in (*entry["holders"], *entry["waiters"]) if party.get("thread")][:ASKED_MAX]
+    servers = [answer["asked"], *(server for server in answer["servers"] if server != answer["address"])]
+
+    def ask(party: dict[str, Any]) -> None:
+        for server in servers:
+            with contextlib.suppress(NoAnswer):
+                places = ask_one(settings, server, "where", party["session"], party["thread"])
+                if isinstance(places, tuple | list):
+                    party["places"] = list(places[0]) if places else []
+                    return
+
+    if parties:
+        with ThreadPoolExecutor(len(parties)) as pool:
+            list(pool.map(ask, parties))
+
+
+def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[ShownDeadlock]) -> Iterator[str]:
+    if entry["fault"]:
+        yield f"{described(entry)} is broken: {entry['fault']}"
+    elif running := entry.get("running"):
+        yield f"{described(entry)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
+    elif not entry["holders"]:
+        yield f"{described(entry)} is held by nobody"
+    if entry.get("trouble"):
+        yield f"  What it does by itself has failed: {entry['trouble']}"
+    for holder in entry["holders"]:
+        yield f"{described(entry)} is {'kept' if entry.get('kept') else 'held'} by {who(holder)}"
+        yield from _stack_lines(holder)
+    for each in chain:
+        yield f"  which waits for {described(each)}, held by {' and '.join(map(who, each['holders'])) or 'nobody'}"
+    places = [(each["namespace"], each["name"]) for each in (entry, *chain)]
+    if not deadlocks and len(set(places)) < len(places):
+        yield "  That is a circle: a deadlock, unless a timeout or another thread ends it"
+    for deadlock in deadlocks:
+        head, *waits = format_deadlock(deadlock)
+        yield f"  That is a deadlock: {head}"
+        yield from (f"    {line}" for line in waits)
+    for number, waiter in enumerate(entry["waiters"], 1):
+        yield f"{number}. {who(waiter)}"
+        yield from _stack_lines(waiter)
+    if (more := entry["waiting"] - len(entry["waiters"])) > 0:
+        yield f"... and {more} more wait"
+
+
+def _stack_lines(party: dict[str, Any]) -> Iterator[str]:
+    if places := party.get("places"):
+        yield f"  at {', called from '.join(places[:PLACES_SHOWN])}"
+    elif places is not None:
+        yield "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
+    if "lease_left_s" in party:
+        yield f"  nothing is heard of it: in {party['lease_left_s']:.0f} s its lease ends, and its holds go"
