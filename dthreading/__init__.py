@@ -44,7 +44,7 @@ from threading import (
 )
 
 from dthreading import _moved
-from dthreading._client.process import os_calls as _os_calls  # noqa: F401 - saves system calls before they are patched
+from dthreading._system import os_calls as _os_calls  # noqa: F401 - saves system calls before they are patched
 from dthreading._system import start_directory as _start_directory  # noqa: F401 - saves the working directory
 from dthreading.errors import (
     AmbiguousName,

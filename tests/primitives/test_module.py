@@ -126,8 +126,8 @@ def test_their_home_is_the_package(name):
 
 
 LIGHT = {
-    "__future__", "fcntl", "select", "dthreading", "dthreading._client.connection", "dthreading._client.process.os_calls",
-    "dthreading.errors", "dthreading.wire", "dthreading._system.start_directory", "dthreading._system.platforms",
+    "__future__", "fcntl", "select", "dthreading", "dthreading._moved", "dthreading._system", "dthreading._system.os_calls",
+    "dthreading.errors", "dthreading._system.start_directory", "dthreading._system.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 
@@ -166,7 +166,7 @@ def test_clocks_are_those_of_the_import():
         import dthreading, time
         time.monotonic = time.sleep = None
         dthreading.Lock()
-        from dthreading._client.process.os_calls import monotonic
+        from dthreading._system.os_calls import monotonic
         print(monotonic() > 0)
     """
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{textwrap.dedent(ask)}"]

@@ -15,12 +15,12 @@ from typing import Any, Final
 from dthreading._client.calls import runtime
 from dthreading._client.calls.client import GIVE_WAY_S, Client
 from dthreading._client.connection.service import Service
-from dthreading._client.process.os_calls import NEVER
 from dthreading._client.process.thread_ids import rename
 from dthreading._client.proxies import process_records
 from dthreading._client.session.calls import Answer, PendingCall, Target
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
+from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
 from tests.sim.client import SWITCH_US, SimulatedClient
 from tests.sim.network import evenly

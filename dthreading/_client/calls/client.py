@@ -25,13 +25,13 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
-from dthreading._client.process.os_calls import NEVER, boottime, check_stack_room, monotonic, sleep
 from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Question, Target, turns
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.endings import OnLost
 from dthreading._client.session.lease import State
 from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
 from dthreading._system.modules.module_names import readable
+from dthreading._system.os_calls import NEVER, boottime, check_stack_room, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
 from dthreading.wire.messages import Status

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import monotonic, sleep
+from dthreading._system.os_calls import monotonic, sleep
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import NEVER, monotonic, sleep
 from dthreading._client.process.thread_ids import locate
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
 from dthreading._system.modules.lazy_import import loading
+from dthreading._system.os_calls import NEVER, monotonic, sleep
 from dthreading._system.platforms import POLLIN, POLLOUT
 from dthreading._system.processes import fresh_nonce
 from dthreading.errors import (

@@ -20,7 +20,7 @@ from collections import deque
 from errno import errorcode
 from typing import TYPE_CHECKING, Final
 
-from dthreading._client.process.os_calls import Descriptor, raised
+from dthreading._system.os_calls import Descriptor, raised
 from dthreading._system.platforms import IS_POSIX, SO_COOKIE
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.handshake import UNIX, Binding, Connector, refusal

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.discovery.admin_client import ask_any
 from dthreading._client.process.logger import INFO, logger
-from dthreading._client.process.os_calls import Thread
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.session.calls import ACQUIRE
+from dthreading._system.os_calls import Thread
 from dthreading._system.platforms import LOCK_WAIT_S
 from dthreading.errors import DThreadingError, NotAllowed
 

@@ -20,8 +20,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection.link import STUCK_S
-from dthreading._client.process.os_calls import NEVER
-from dthreading._client.process.os_calls import poll as new_poll
+from dthreading._system.os_calls import NEVER
+from dthreading._system.os_calls import poll as new_poll
 from dthreading._system.platforms import POLLIN
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_signal_safe

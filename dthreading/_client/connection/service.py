@@ -28,11 +28,11 @@ from dthreading._client.connection.unused_objects import UnusedObjects
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.presence_file import present_nonce
 from dthreading._client.process import logger
-from dthreading._client.process.os_calls import NEVER, Thread, check_threads, monotonic, sleep
-from dthreading._client.process.os_calls import poll as new_poll
 from dthreading._client.process.waker import Waker
 from dthreading._client.session.calls import CallSession, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._system.os_calls import NEVER, Thread, check_threads, monotonic, sleep
+from dthreading._system.os_calls import poll as new_poll
 from dthreading._system.platforms import POLLIN, POLLOUT
 from dthreading._system.processes import fresh_nonce
 from dthreading.errors import GroupUnreachable

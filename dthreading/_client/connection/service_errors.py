@@ -13,7 +13,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import logger, report_exception
-from dthreading._client.process.os_calls import NEVER
+from dthreading._system.os_calls import NEVER
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 if TYPE_CHECKING:

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._client.connection.long_waits import LONG_S
 from dthreading._client.process import logger as notifier
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import NEVER
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
 from dthreading._client.settings.config import Lost
 from dthreading._system.modules.lazy_import import loading
+from dthreading._system.os_calls import NEVER
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from dthreading._client.discovery import embedded, embedded_start, resolve
 from dthreading._client.discovery.client_credentials import with_credentials
 from dthreading._client.discovery.group_check import GroupCheck
 from dthreading._client.discovery.server_rotation import Route
-from dthreading._client.process.os_calls import NEVER, run_in_thread
+from dthreading._system.os_calls import NEVER, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from typing import Final
 import msgpack
 
 from dthreading._client.discovery.embedded import directory, private_folder
-from dthreading._client.process.os_calls import Descriptor, raised
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.project_root import PACKAGE_FOLDER
+from dthreading._system.os_calls import Descriptor, raised
 from dthreading.errors import GroupUnreachable
 
 __all__ = ["RETRY_S", "Starter"]

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.admin_client import meet
-from dthreading._client.process.os_calls import run_in_thread
+from dthreading._system.os_calls import run_in_thread
 from dthreading.errors import DThreadingError, WrongGroup
 from dthreading.wire.group_ids import descends
 

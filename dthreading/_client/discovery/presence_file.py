@@ -12,8 +12,8 @@ import os
 from typing import Final
 
 from dthreading._client.discovery import embedded
-from dthreading._client.process.os_calls import Descriptor, raised
 from dthreading._system.nonces import presence_of
+from dthreading._system.os_calls import Descriptor, raised
 from dthreading._system.processes import PRESENT, fresh_nonce, lock_file
 from dthreading.errors import GroupUnreachable
 

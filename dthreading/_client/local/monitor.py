@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import Forwarded
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.local import (
     Local,
@@ -36,6 +35,7 @@ from dthreading._client.proxies.local import (
     sharing,
 )
 from dthreading._client.session.calls import WAIT_EVENT
+from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, Sleeper, moved_to
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.session.calls import WAIT_BARRIER, WAIT_EVENT
+from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
 
 __all__ = ["LocalBarrier", "LocalBoundedSemaphore", "LocalEvent", "LocalSemaphore"]

@@ -21,9 +21,9 @@ from dthreading._client.local.monitor import Monitored, Moved, moved_to
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.process.interpreter import run_uninterrupted
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.proxies.local import moving_twin, sharing
 from dthreading._client.session.calls import PUT_SIMPLE
+from dthreading._system.os_calls import monotonic
 from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:

@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple
 
 from dthreading._client.naming import automatic_names, bytecode
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import Descriptor, raised
 from dthreading._client.settings.config import NAMING_VARIABLE
 from dthreading._client.settings.projects import place_of
 from dthreading._system.modules.dotted_names import attributes, dotted_name, is_own
 from dthreading._system.modules.lazy_import import loading
+from dthreading._system.os_calls import Descriptor, raised
 
 __all__ = ["Lookalike", "check", "in_table"]
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.proxies import local
 from dthreading._client.proxies.holds import Hold
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION
+from dthreading._system.os_calls import monotonic
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:

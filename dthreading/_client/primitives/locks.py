@@ -18,11 +18,11 @@ from dthreading._client.primitives.arguments import FOR_EVER_S, misplaced_argume
 from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock, Turn
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.proxies.holds import Hold, Holds, generation, is_in_fork, is_inherited
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.proxies.proxy import local_class_of
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER
+from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.wire.messages import Lifetime
 

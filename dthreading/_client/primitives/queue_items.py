@@ -15,8 +15,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import runtime
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, PUT, READ, Answer
+from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.values import decode_item

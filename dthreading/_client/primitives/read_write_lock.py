@@ -13,11 +13,11 @@ from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import misplaced_argument, timeout_in_seconds
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading._client.process.logger import logger
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.proxies.holds import is_in_fork
 from dthreading._client.proxies.process_records import Record, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
+from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's process: its threads, tasks, interpreter and logging, whatever the program patches or closes."""
+"""The client's process: its threads, tasks, interpreter and logging."""

@@ -8,7 +8,7 @@ import select
 import socket
 import weakref
 
-from dthreading._client.process.os_calls import Pipe
+from dthreading._system.os_calls import Pipe
 from dthreading._system.platforms import IS_POSIX, POLLIN
 from dthreading.errors import GroupUnreachable
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 from dthreading._client.calls import runtime
 from dthreading._client.connection.unused_objects import is_collecting
 from dthreading._client.discovery.admin_client import ask_any
-from dthreading._client.process.os_calls import monotonic
 from dthreading._client.proxies.process_records import stop_keeping
 from dthreading._client.settings import config
 from dthreading._client.settings.projects import place_of
+from dthreading._system.os_calls import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable
