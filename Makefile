@@ -7,8 +7,18 @@ READY  := $(VENV)/.ready
 # The other interpreters that the standard library's own suites run on, where they are found; t: without the GIL.
 OTHERS := 3.11 3.12 3.13 3.14 3.14t 3.15
 # Our own tests of what depends on the interpreter, which run on each of them.
-OF_INTERPRETERS := $(addprefix tests/primitives/test_,interpreter.py bytecode.py naming.py local_locks.py local_moves.py local_scenes.py read_write_lock.py) \
-    tests/coroutines/test_moving.py tests/classes/test_habits.py tests/classes/test_tables.py tests/system/test_class_versions.py
+OF_INTERPRETERS := \
+    tests/dthreading/_client/process/test_interpreter.py \
+    tests/dthreading/_client/naming/test_bytecode.py \
+    tests/dthreading/_client/naming/test_names.py \
+    tests/dthreading/_client/local/test_locks.py \
+    tests/dthreading/_client/local/test_migration.py \
+    tests/dthreading/_client/local/test_migration_interleavings.py \
+    tests/dthreading/_client/primitives/test_read_write_lock.py \
+    tests/dthreading/asyncio/test_migration.py \
+    tests/replicas/classes/test_idioms.py \
+    tests/replicas/classes/test_tables.py \
+    tests/system/objects/test_class_versions.py
 # Processes that compute side by side, and that run tests of which many wait for other processes.
 JOBS    := 2
 TESTERS := 3
@@ -37,13 +47,13 @@ help:
 	@echo "make clean    remove everything that was built or installed here"
 
 # pip reads pyproject.toml, so its date decides whether the environment is up to date.
-$(READY): pyproject.toml tests/testing/plugins.txt
+$(READY): pyproject.toml tests/dthreading/testing/plugin/plugins.txt
 	@found=$$(.ci/find-python) || { \
 	    echo "No CPython 3.11 or later that can make virtual environments was found (Debian: apt install python3-venv)" >&2; \
 	    exit 1; }; \
 	[ -x $(PYTHON) ] || $$found -m venv $(VENV)
 	$(PYTHON) -m pip install --quiet --disable-pip-version-check --editable '.[dev]'
-	$(PYTHON) -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/pytest-plugins -r tests/testing/plugins.txt
+	$(PYTHON) -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/pytest-plugins -r tests/dthreading/testing/plugin/plugins.txt
 	@touch $(READY)
 
 demo: $(READY)
@@ -54,7 +64,7 @@ test: check unit compat-running
 test-deep: deep compat-others
 
 check: format lint types
-	$(PYTHON) -m pytest -q tests/test_architecture.py tests/test_tidy.py
+	$(PYTHON) -m pytest -q tests/project/test_architecture.py tests/project/test_code_style.py
 
 format: $(READY)
 	$(PYTHON) -m ruff format --check .
@@ -72,16 +82,16 @@ deep: $(READY)
 	$(PYTEST) -n $(JOBS) -m deep tests
 
 sim: $(READY)
-	$(PYTHON) -m tests.sim --minutes $(MINUTES) --jobs $(JOBS)
+	$(PYTHON) -m tests.faults.sim --minutes $(MINUTES) --jobs $(JOBS)
 
 nemesis: $(READY)
-	$(PYTHON) -m tests.nemesis --minutes $(MINUTES)
+	$(PYTHON) -m tests.faults.nemesis --minutes $(MINUTES)
 
 mutants: $(READY)
-	$(PYTHON) -m tests.mutants --seeds $(SEEDS) --jobs $(JOBS)
+	$(PYTHON) -m tests.faults.mutants --seeds $(SEEDS) --jobs $(JOBS)
 
 crashes: $(READY)
-	$(PYTHON) -m tests.storage.crashes --states $(STATES)
+	$(PYTHON) -m tests.replicas.storage.crashes --states $(STATES)
 
 # Durable replicas under the running interpreter. What others bring is other suites, and some of those have hundreds of
 # threads: they speak to a group in their own process, and only those of the locks to replicas.

@@ -14,38 +14,39 @@ import time
 from pathlib import Path
 from typing import Any
 
-from benchmarks import demands, svg, versus
-from benchmarks.harness import Options, Section
+from benchmarks.harness import compare_revision, svg, targets
+from benchmarks.harness.core import Options, Section
 
-NAMES = (
-    "pair",
-    "rates",
-    "raw",
-    "calls",
-    "scale",
-    "footprint",
-    "bounded",
-    "idle",
-    "page",
-    "encrypted",
-    "database",
-    "distance",
-    "failover",
-    "moments",
-    "parts",
-    "members",
-    "newcomer",
-    "opcodes",
-    "private",
-    "kept",
-    "coroutines",
-    "objects",
-    "traffic",
-    "at_rest",
-    "sessions",
-    "hogs",
-    "drift",
-)
+NAMES = {
+    "pair": "latency.lock_pair",
+    "rates": "load.throughput",
+    "raw": "load.raw_commands",
+    "calls": "cost.cpu_per_call",
+    "scale": "load.scale",
+    "footprint": "cost.memory_footprint",
+    "bounded": "cost.bounded_growth",
+    "idle": "cost.idle_cpu",
+    "page": "cost.status_page",
+    "encrypted": "latency.tls",
+    "database": "latency.database",
+    "distance": "latency.wide_area",
+    "failover": "latency.failover",
+    "moments": "latency.startup_and_kill",
+    "parts": "cost.call_profile",
+    "members": "latency.membership_change",
+    "newcomer": "latency.learner_catch_up",
+    "opcodes": "cost.opcodes",
+    "private": "latency.private_objects",
+    "kept": "latency.kept_locks",
+    "coroutines": "latency.asyncio_tasks",
+    "objects": "latency.replicated_objects",
+    "traffic": "cost.traffic",
+    "at_rest": "load.idle_objects",
+    "sessions": "load.session_expiry",
+    "hogs": "load.cpu_contention",
+    "drift": "load.soak",
+}
+"""The module of each benchmark, by the name that the command line and the JSON use."""
 
 
 def main() -> int:
@@ -54,12 +55,12 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that groups and worktrees are gone on the way out
     about = machine()
     if chosen.base:
-        return versus.run(chosen.base, chosen.names, options)
+        return compare_revision.run(chosen.base, chosen.names, options)
     sections: dict[str, Section] = {}
     for name in chosen.names or NAMES:
         print(f"{name} ...", file=sys.stderr, flush=True)
         began = time.monotonic()
-        section = importlib.import_module(f"benchmarks.{name}").run(options)
+        section = importlib.import_module(f"benchmarks.{NAMES[name]}").run(options)
         section.seconds = round(time.monotonic() - began, 1)
         sections[name] = section
         print(section.markdown(), end="\n\n", flush=True)
@@ -75,9 +76,9 @@ def main() -> int:
     figures = [figure for section in sections.values() for figure in section.figures]
     goals = [figure for figure in figures if figure.goal]
     if chosen.peers or not chosen.names:
-        goals += demands.against_peers(json.loads(chosen.peers.read_text()) if chosen.peers else {"systems": {}})
+        goals += targets.against_peers(json.loads(chosen.peers.read_text()) if chosen.peers else {"systems": {}})
     if goals:
-        print(demands.table(goals).markdown())
+        print(targets.table(goals).markdown())
     missed = [f.what for f in figures if f.kept is False and not f.goal]
     missed += [f.what for f in goals if f.kept is False and chosen.strict]
     if missed:
@@ -98,7 +99,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
     parser.add_argument(
         "--base",
         metavar="REV",
-        help=f"instead: this working tree against that revision, in turns; NAMEs are of {', '.join(versus.CELLS)}",
+        help=f"instead: this working tree against that revision, in turns; NAMEs are of {', '.join(compare_revision.CELLS)}",
     )
     parser.add_argument("--commands", type=int, metavar="N", help="for `bounded` (200 000; quick: 40 000)")
     parser.add_argument("--seconds", type=float, metavar="N", help="of each measurement in `pair`, `rates` and --base")
@@ -106,7 +107,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
     chosen = parser.parse_args()
     if not sys.platform.startswith("linux"):
         parser.error("these benchmarks read /proc and pin processes to CPUs, so they run on Linux only")
-    unknown = set(chosen.names) - set(versus.CELLS if chosen.base else NAMES)
+    unknown = set(chosen.names) - set(compare_revision.CELLS if chosen.base else NAMES)
     if unknown:
         parser.error(f"there is no benchmark {', '.join(sorted(unknown))}")
     commands = chosen.commands or (40_000 if chosen.quick else 200_000)

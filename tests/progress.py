@@ -22,7 +22,7 @@ from xdist.scheduler import LoadScopeScheduling
 SAY_S: Final = 10.0
 """Between two lines. Whoever sees nothing for a minute takes a run for hung."""
 
-ALONE: Final = ("tests/mutants/", "tests/scope/", "tests/sim/")
+ALONE: Final = ("tests/faults/mutants/", "tests/faults/model_check/", "tests/faults/sim/")
 """Where no test leaves anything for the next one."""
 
 MOST: Final = 8

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Any
 
 import dthreading
-from tests.mutants.planting import PLANTED
+from tests.faults.mutants.import_hook import PLANTED
 
 
 @contextlib.contextmanager

@@ -61,7 +61,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
             yield
             assert not group.faults
         return
-    from tests.server.cluster import Cluster
+    from tests.cluster import Cluster
 
     with Cluster(3, memory=kind == "memory") as cluster:
         os.environ.update(cluster.client_environment())

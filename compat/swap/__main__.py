@@ -54,7 +54,7 @@ def group(kind: str) -> Iterator[None]:
         with local.group():
             yield
         return
-    from tests.server.cluster import Cluster
+    from tests.cluster import Cluster
 
     with Cluster(3, memory=kind == "memory") as cluster:
         os.environ.update(cluster.client_environment())

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.server.cluster import Cluster
+from tests.cluster import Cluster
 from tests.system.programs import Group, Programs
 
 

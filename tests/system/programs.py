@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from tests.server.cluster import READY_S, Cluster, Node
+from tests.cluster import READY_S, Cluster, Node
 
 PATIENCE_S = READY_S
 """For whatever must come at all."""

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Two servers whose log PostgreSQL keeps, in turns with a durable group of three on the same disk."""
+
+from __future__ import annotations
+
+import statistics
+import time
+
+from benchmarks.harness.client_pool import Fleet
+from benchmarks.harness.core import Options, Section, Table, group, percentile
+from benchmarks.harness.worker import Worker
+from benchmarks.load import throughput
+from tests.replicas.daemon.database.postgres import Postgres, Servers, programs
+
+PAIR_MAX = 1.1
+RATE_MIN = 1.0
+FAILOVER_MAX_S = 1.0
+CLIENTS = 16
+
+
+def run(options: Options) -> Section:
+    section = Section("A group whose log PostgreSQL keeps")
+    if programs() is None:
+        section.notes.append("PostgreSQL is not installed.")
+        return section
+    with Postgres(durable=True) as postgres, Servers(postgres.url) as servers:
+        with group(memory=False) as three, Fleet(three, three.leader()) as one, Fleet(servers, servers.leader()) as two:
+            pair_us, rate = _in_turns((one, two), options)
+        failover_s = statistics.median(_failover_s(servers) for _ in range(options.pick(7, 3)))
+    section.add("a pair of one client, to a group of three's", pair_us[1] / pair_us[0], "x the time", PAIR_MAX)
+    measured, floor = f"{rate[1]:.0f} pairs/s", f"a group of three {rate[0]:.0f}"
+    what = f"pairs a second of {CLIENTS} clients"
+    section.goal(what, rate[1] / rate[0], "x as many", measured=measured, floor=floor, at_least=RATE_MIN)
+    section.add("from the leader's kill -9 to the next pair", failover_s, "s", FAILOVER_MAX_S)
+    rows = [[name, pair_us[side], rate[side]] for side, name in enumerate(("a group of three", "a database"))]
+    section.tables.append(Table(["", "a pair, us", f"pairs/s of {CLIENTS}"], rows, "Medians of the turns"))
+    return section
+
+
+def _in_turns(fleets: tuple[Fleet, Fleet], options: Options) -> tuple[list[float], list[float]]:
+    pairs_us: tuple[list[float], ...] = [], []
+    found: tuple[list[float], ...] = [], []
+    seconds = options.span_s(1.0, 0.5)
+    for number in range(options.pick(7, 3)):
+        for side in (0, 1) if number % 2 else (1, 0):
+            fleet = fleets[side]
+            alone = fleet.run([[("Pairs", {"name": fleet.name("pair"), "times": True})]], seconds, warm_s=0.1)
+            pairs_us[side].append(percentile(alone.times, 0.5) * 1e6)
+            found[side].append(fleet.run(throughput.own(fleet, CLIENTS), seconds, warm_s=0.2).rate)
+    return [*map(statistics.median, pairs_us)], [*map(statistics.median, found)]
+
+
+def _failover_s(servers: Servers) -> float:
+    with Worker(servers) as worker:
+        worker.ask("locks", "one")
+        worker.ask("pairs", 1)
+        time.sleep(2)  # a server that has just come gives the leader time to connect again
+        leader = servers.leader()
+        began_s = time.monotonic()
+        servers.kill(leader)
+        worker.ask("pairs", 1)
+        took_s = time.monotonic() - began_s
+    servers.start(leader)
+    return took_s

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How long a client's loop stands still when the leader is killed, or is asked to stop."""
+
+from __future__ import annotations
+
+import signal
+import statistics
+import time
+
+from benchmarks.harness.core import Options, Section, Table, group
+from benchmarks.harness.worker import Worker
+from tests.cluster import Cluster
+
+GAP_S_MAX = 2.0
+GAP_S_MEDIAN_MAX = 0.9
+BEFORE_S = 0.5
+LOOP_S = 3.0
+"""Longer than the gap may be: a worse one is seen in full, since the loop ends with a whole pair."""
+
+
+def run(options: Options) -> Section:
+    section = Section("The leader is killed")
+    section.notes.append(
+        "One client takes and gives back a lock in a loop, on a durable group of three; the leader gets the signal in"
+        " the middle of it, and is started again for the next run. A gap is between the ends of two pairs. In the last"
+        " row nothing happens."
+    )
+    runs = options.pick(5, 1)
+    rows = []
+    with group(memory=False) as cluster, Worker(cluster) as worker:
+        worker.ask("locks", "one")
+        calm_s = worker.ask("lasting", LOOP_S / 2)["longest"]
+        for name, number in (("SIGKILL", signal.SIGKILL), ("SIGTERM", signal.SIGTERM)):
+            gaps = [_gap(cluster, worker, number) for _ in range(runs)]
+            what = "longest gap after " + name
+            median_s = statistics.median(gaps)
+            section.add(what, max(gaps), "s", GAP_S_MAX, f"median {median_s:.3f} s of {runs} runs")
+            if number == signal.SIGKILL:
+                section.goal(
+                    "failover gap of one client in a loop, median",
+                    median_s,
+                    "s",
+                    measured=f"{median_s:.3f} s",
+                    floor="none: absolute",
+                    at_most=GAP_S_MEDIAN_MAX,
+                )
+            rows.append([name, runs, min(gaps), statistics.median(gaps), max(gaps)])
+        rows.append(["undisturbed", 1, calm_s, calm_s, calm_s])
+    section.tables.append(Table(["", "runs", "least, s", "median, s", "longest, s"], rows))
+    return section
+
+
+def _gap(cluster: Cluster, worker: Worker, number: int) -> float:
+    leader = cluster.leader()
+    worker.start("lasting", LOOP_S)
+    time.sleep(BEFORE_S)
+    leader.signal(number)
+    leader.wait()
+    longest: float = worker.answer()["longest"]
+    leader.start()
+    cluster.until(lambda: leader.ask("status")["applied"] >= cluster.leader().ask("status")["applied"] - 100)
+    return longest

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The first moments of a process that uses a lock, and the last of one that is killed while it holds one."""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import msgpack
+
+from benchmarks.harness.core import Options, Section, Table, group
+from tests.cluster import ROOT, Cluster
+from tests.system.programs import Group, Programs
+
+FIRST_LOCK_MS_MAX = 35
+DEATH_S_MAX = 0.1
+
+FIRST = """
+import time
+began = time.process_time()
+import dthreading as threading
+imported = time.process_time()
+lock = threading.Lock(name="first")
+loaded = time.process_time()
+with lock:
+    print(imported - began, loaded - imported, time.process_time() - loaded)
+"""
+
+HOLDS = """
+    lock = threading.Lock(name="held")
+    lock.acquire()
+    say(time.monotonic())
+    told()
+"""
+
+
+def run(options: Options) -> Section:
+    section = Section("The first moments of a process, and its last")
+    section.notes.append(
+        "CPU time of a process that imports dthreading, makes its first lock, which brings the modules that a call"
+        " needs, and takes it. Then, by the clock: from the SIGKILL of a lock's holder until a waiter has the lock, on"
+        " the replicas' own machine."
+    )
+    with group(memory=False) as cluster:
+        firsts = [(*parts, sum(parts)) for parts in _firsts(cluster, options.pick(20, 2))]
+        imports, loads, takes, together = (1000 * statistics.median(times) for times in zip(*firsts, strict=True))
+        deaths = _deaths(cluster, options.pick(15, 2))
+    death = statistics.median(deaths)
+    section.goal(
+        "import dthreading, and the first shared lock: CPU",
+        together,
+        "ms",
+        measured=f"{together:.1f} ms",
+        floor="none: absolute",
+        at_most=FIRST_LOCK_MS_MAX,
+    )
+    section.goal(
+        "a holder is killed: until the next one has the lock",
+        death,
+        "s",
+        measured=f"{death:.3f} s",
+        floor="none: absolute",
+        at_most=DEATH_S_MAX,
+    )
+    rows = [["import", imports], ["first lock: its modules", loads], ["first lock: taken", takes]]
+    section.tables.append(Table(["", "CPU, ms"], rows))
+    section.tables.append(
+        Table(
+            ["holders killed", "least, s", "median, s", "longest, s"], [[len(deaths), min(deaths), death, max(deaths)]]
+        )
+    )
+    return section
+
+
+def _firsts(cluster: Cluster, count: int) -> list[list[float]]:
+    """As in a program whose modules were compiled when they were installed, and with nothing loaded by `site`: an
+    environment for development brings half of the standard library.
+    """
+    assert msgpack.__file__ is not None
+    places = os.pathsep.join(map(str, (ROOT, Path(msgpack.__file__).parent.parent)))
+    command = [sys.executable, "-S", "-c", FIRST]
+    with tempfile.TemporaryDirectory() as compiled:
+        environment = {**cluster.client_environment(), "PYTHONPATH": places, "PYTHONPYCACHEPREFIX": compiled}
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        runs = [
+            subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
+            for _ in range(count + 1)
+        ]
+    return [[float(word) for word in done.stdout.split()] for done in runs[1:]]  # the first one has compiled them
+
+
+def _deaths(cluster: Cluster, count: int) -> list[float]:
+    """In seconds. The next holder is the next to be killed."""
+    asking = Group(cluster, "deaths")
+    spans = []
+    with tempfile.TemporaryDirectory() as folder, Programs(asking.environment(), Path(folder)) as start:
+        holder = start(HOLDS)
+        holder.hears()
+        for _ in range(count):
+            waiter = start(HOLDS)
+            asking.until_waiting("held", 1)
+            killed = time.monotonic()
+            holder.kill()
+            spans.append(float(waiter.hears()) - killed)
+            holder = waiter
+    return spans

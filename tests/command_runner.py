@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Our programs, run as a person types them: nothing of this process's own settings reaches them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+from tests.cluster import ROOT
+
+TIMEOUT_S = 60
+
+
+def run(arguments: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    base = {name: value for name, value in os.environ.items() if not name.startswith(("DTHREADING_", "PYTHON"))}
+    return subprocess.run(
+        [sys.executable, *arguments],
+        cwd=ROOT,
+        env={**base, "PYTHONPATH": str(ROOT), **environment},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is said and not waited for: it is on its way, before all that its thread says next, and costs nobody a call
+slot.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from fcntl import ioctl
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from client_fake import Fake
+
+from dthreading._client.calls.client import Client, _tell_flags
+from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL
+from dthreading._client.session.calls import CHANGE, READ
+from dthreading.wire.codec import encode
+from dthreading.wire.framing import frame
+from dthreading.wire.messages import Call, Keepalive
+from tests.call_helpers import Caller, said, target, until
+
+UNSENT = 0x894B
+"""SIOCOUTQNSD: how many bytes of a TCP socket have not left."""
+
+
+def test_it_returns_before_there_is_an_answer(fake: Fake, client: Client) -> None:
+    jobs = target("jobs")
+    client.call(jobs, "echo", (), READ)
+    fake.on_call = lambda call: call.operation == "done"  # and nobody ever answers
+    assert client.tell(jobs, "done", (1,), CHANGE, client.session)
+    assert client.call(jobs, "echo", (2,), READ).value == (2,)
+    assert [call.arguments for call in said(fake, Call)[1:]] == [(1,), (2,)]
+
+
+def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    jobs = target("jobs")
+    assert not client.tell(jobs, "done", (), CHANGE, 1), "there is no session"
+    client.call(jobs, "echo", (), READ)
+    assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "it is of another session"
+    assert not client.tell(target("others"), "done", (), CHANGE, client.session), "nobody is attached to it"
+    monkeypatch.setattr("dthreading._client.calls.client.AHEAD_MAX", 0)
+    assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many are on their way"
+    client.close()
+    assert not client.tell(jobs, "done", (), CHANGE, client.session)
+    assert len(said(fake, Call)) == 1
+
+
+def test_on_the_next_connection_it_comes_first(fake: Fake, client: Client) -> None:
+    """It may have a later call slot than what its thread asks for next."""
+    jobs = target("jobs")
+    client.call(jobs, "echo", (), READ)
+    fake.on_call = lambda _: True
+    first = Caller(client, jobs, "echo", ("first",), READ)
+    until(lambda: len(said(fake, Call)) == 2)
+    assert client.tell(jobs, "done", (), CHANGE, client.session)
+    until(lambda: len(said(fake, Call)) == 3)
+    fake.state.heard.clear()
+    fake.on_call = None
+    fake.cut()
+    assert first.result().value == ("first",)
+    assert [call.operation for call in said(fake, Call)] == ["done", "echo"]
+
+
+def test_who_was_refused_is_told_by_the_log(fake: Fake, client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    lock = target()
+    client.call(lock, "echo", (), READ)
+    with caplog.at_level(logging.ERROR, "dthreading"):
+        assert client.tell(lock, "release", (1,), CHANGE, client.session)
+        assert client.call(lock, "echo", (), READ).value == ()
+        until(lambda: caplog.records)
+    assert "release of Lock 'orders' was refused" in caplog.text
+    assert "release unlocked lock" in caplog.text
+
+
+def test_a_forked_child_leaves_it_to_its_parent(fake: Fake, run: Any) -> None:
+    fake.on_call = lambda call: call.operation == "done"
+    program = run("""
+        jobs = target("jobs")
+        session = call(jobs, "echo", (), READ).session
+        assert runtime.client().tell(jobs, "done", (), CHANGE, session)
+        child = os.fork()
+        if child == 0:
+            os._exit(call(jobs, "echo", (7,), READ).value[0])
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+    """)
+    program.ends()
+    assert [call.operation for call in said(fake, Call)].count("done") == 1
+
+
+def test_it_leaves_with_the_next_call_of_those_who_read_for_themselves() -> None:
+    """So both are in one batch of the log. Where the service thread reads, nobody would look whether a call follows."""
+    link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
+    assert _tell_flags(link) == NO_SIGNAL
+    link.role.ours = False
+    assert _tell_flags(link) == NO_HURRY
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")
+def test_what_waits_for_more_leaves_when_nothing_comes(fake: Fake, client: Client) -> None:
+    client.call(target("jobs"), "echo", (), READ)
+    link = client._service.dialer.link
+    assert link is not None
+    link.outbox.append(frame(encode(Keepalive(client.session, 1))))
+    link.flush(NO_HURRY)
+    link.send_delayed()
+    assert ioctl(link.socket, UNSENT, bytes(4)) == bytes(4)

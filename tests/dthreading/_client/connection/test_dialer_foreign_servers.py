@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Something else listens where a replica should: another program got the port first, or a machine that is half gone."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from client_fake import Fake, State
+
+from dthreading._client.calls.client import Client
+from dthreading._client.session.calls import ACQUIRE, READ
+from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError, WrongGroup
+from dthreading.wire.messages import Close, Resume
+from tests.call_helpers import Caller, said, target, until
+from tests.dthreading._client.foreign_server import SORTS, Stranger
+
+MakeClient = Callable[..., Client]
+
+
+@pytest.fixture
+def stranger() -> Iterator[Callable[[str], Stranger]]:
+    made: list[Stranger] = []
+
+    def make(sort: str) -> Stranger:
+        made.append(Stranger(sort))
+        return made[-1]
+
+    yield make
+    for one in made:
+        one.stop()
+
+
+@pytest.mark.parametrize("sort", [*SORTS, "one that speaks first", "silent"])
+def test_the_client_goes_on_to_the_next_server(
+    fake: Fake, make_client: MakeClient, stranger: Any, sort: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    other = stranger(sort)
+    client = make_client(other, fake)
+    with caplog.at_level(logging.WARNING, "dthreading"):
+        assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1
+    assert other.connections == 1
+    assert len(caplog.records) <= 1
+
+
+def test_who_waits_is_told_when_all_the_ports_are_somebody_elses(make_client: MakeClient, stranger: Any) -> None:
+    """No amount of waiting would mend that."""
+    with pytest.raises(ProtocolError, match="is no replica of ours"):
+        make_client(stranger("a web server"), stranger("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
+
+
+def test_a_replica_that_is_away_for_a_moment_is_waited_for_all_the_same(
+    fake: Fake, make_client: MakeClient, stranger: Any, nobody: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """And the other program is named in the log once, however often it is met."""
+    other = stranger("a web server")
+    client = make_client(other, nobody, lease=1.0)
+    with caplog.at_level(logging.WARNING, "dthreading"):
+        waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
+        with pytest.raises(GroupUnreachable):
+            client.call(target(), "echo", (), READ)
+        until(lambda: other.connections > 2)
+    assert [
+        "no replica of ours" in one.getMessage() for one in caplog.records if "has answered for" not in one.getMessage()
+    ] == [True]
+    assert waiter.is_alive()
+    client._service.dialer._route.told([fake.address])
+    assert waiter.result().value == 1
+
+
+def test_a_secret_that_is_wrong_is_said_though_one_replica_is_down(
+    fake: Fake, make_client: MakeClient, secret_file: Any, nobody: str
+) -> None:
+    secret_file.write_text("77" * 32)
+    with pytest.raises(NotAuthenticated):
+        make_client(nobody, fake).call(target(), "acquire", (True, 1), ACQUIRE)
+
+
+@pytest.fixture
+def second() -> Iterator[Fake]:
+    """A replica of another group."""
+    other = Fake(State())
+    other.state.cluster = "another"
+    yield other
+    other.stop()
+
+
+def goes_away(fake: Fake, client: Client) -> None:
+    """It answers nobody any more, and the client has noticed for a whole lease."""
+    session = client._service.session
+    assert session is not None
+    fake.deaf = True
+    until(lambda: session.over)
+
+
+@pytest.mark.parametrize("secret", [None, bytes([7] * 32)], ids=["the same secret", "another secret"])
+def test_a_call_waits_on_when_one_address_is_another_groups(
+    fake: Fake, second: Fake, make_client: MakeClient, secret: bytes | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    second.secret = secret or second.secret
+    client = make_client(fake, second, lease=1.0)
+    client.call(target(), "echo", (), READ)
+    with caplog.at_level(logging.WARNING, "dthreading"):
+        goes_away(fake, client)
+        waiter, met = Caller(client, target(), "acquire", (True, 1), ACQUIRE), second.connections
+        until(lambda: second.connections > met + 2 or not waiter.is_alive())
+        fake.deaf = False
+        assert waiter.result().value == 1
+        until(lambda: any(second.address in record.getMessage() for record in list(caplog.records)))
+
+
+def test_a_call_waits_on_when_a_stranger_comes_before_the_group_was_ever_reached(
+    fake: Fake, second: Fake, make_client: MakeClient
+) -> None:
+    fake.deaf = second.deaf = True
+    second.secret = bytes([7] * 32)
+    client = make_client(fake, second, lease=1.0)
+    waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
+    until(lambda: client._service.dialer._route.was_unreachable(second.address))
+    second.deaf = False
+    until(lambda: isinstance(client._service.dialer.trouble, NotAuthenticated))
+    met = second.connections
+    until(lambda: second.connections > met + 2 or not waiter.is_alive())
+    fake.deaf = False
+    assert waiter.result().value == 1
+
+
+def test_nobody_waits_when_all_addresses_are_another_groups(fake: Fake, make_client: MakeClient) -> None:
+    client = make_client(fake, lease=1.0)
+    client.call(target(), "echo", (), READ)
+    goes_away(fake, client)
+    fake.state.cluster, fake.deaf = "another", False
+    with pytest.raises(WrongGroup):
+        client.call(target(), "acquire", (True, 1), ACQUIRE)
+
+
+# --- a group that was made of ours is no stranger ---
+
+
+def test_no_session_and_no_id_goes_on_in_a_restored_group(fake: Fake, make_client: MakeClient) -> None:
+    """It may still know the session, but not all that was said in it; and it may give its id once more."""
+    client = make_client(fake, lease=600.0)
+    former = client.call(target(), "acquire", (True, 1), ACQUIRE).session
+    fake.state.cluster, fake.state.next_session = "fake.restored", fake.state.next_session - 1
+    fake.cut()
+    until(lambda: not client.holds_are_valid(former))
+    assert client.call(target(), "acquire", (True, 1), ACQUIRE).session != former
+    assert [close.session for close in said(fake, Close)] == [former, former]
+    assert not client.holds_are_valid(former)
+    assert client.cluster == "fake.restored"
+
+
+def test_a_copy_draws_nobody_away_from_a_group_that_lives(fake: Fake, second: Fake, make_client: MakeClient) -> None:
+    """It listens where a member did, and the client knows of the other members only because it was told."""
+    second.state.cluster, second.members = "fake", (second.address, fake.address)
+    fake.leader, fake.members = fake.address, second.members
+    client = make_client(second, lease=600.0)
+    client.call(target(), "echo", (), READ)
+    second.state.cluster, second.members = "fake.copy", (second.address,)
+    second.cut()
+    until(lambda: isinstance(client._service.dialer.trouble, WrongGroup) or said(fake, Resume))
+    client.call(target(), "echo", (), READ)
+    assert client.cluster == "fake"

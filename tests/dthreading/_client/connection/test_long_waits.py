@@ -1,0 +1,173 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the log says to whoever wonders why a program stands still: who does not answer, or who has the lock."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from client_fake import Fake
+
+from dthreading._client.calls.client import Client
+from dthreading._client.connection import long_waits, session_events
+from dthreading._client.session.calls import ACQUIRE, READ, RELEASE
+from dthreading._client.settings.config import Settings
+from tests.call_helpers import Caller, target, until
+from tests.cluster import Cluster
+
+MakeClient = Callable[..., Client]
+
+
+@pytest.fixture(autouse=True)
+def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nobody waits two seconds for this."""
+    monkeypatch.setattr(long_waits, "LONG_S", 0.1)
+    monkeypatch.setattr(session_events, "LONG_S", 0.1)
+
+
+@pytest.fixture
+def said(caplog: pytest.LogCaptureFixture) -> Iterator[Callable[[int], list[str]]]:
+    """What was said so far at a level."""
+    with caplog.at_level(logging.INFO, "dthreading"):
+        yield lambda level: [record.getMessage() for record in list(caplog.records) if record.levelno == level]
+
+
+def test_a_wait_for_a_group_that_is_away_names_who_refuses(make_client: MakeClient, said: Any, nobody: str) -> None:
+    client = make_client(nobody)
+    waiting = [Caller(client, target(), "acquire", (True, number), ACQUIRE) for number in range(20)]
+    until(lambda: said(logging.WARNING))
+    (line,) = said(logging.WARNING)
+    assert line.startswith("no replica has answered for ")
+    assert f"{nobody} failed: Connection refused" in line
+    client.close()
+    for one in waiting:
+        one.result()
+    assert len(said(logging.WARNING)) == 1, "however many wait"
+
+
+def test_a_wait_whose_group_goes_away_is_told_as_well(make_client: MakeClient, said: Any) -> None:
+    """A client that nobody waits with says nothing: it may never be used again."""
+    fake = Fake()
+    busy, idle = make_client(fake), make_client(fake)
+    for client in (busy, idle):
+        client.call(target(), "echo", (), READ)
+    busy.call(target(), "acquire", (True, 1), ACQUIRE)
+    waiting = Caller(busy, target(), "acquire", (True, 2), ACQUIRE)
+    until(lambda: fake.state.lock("orders").waiting)
+    fake.stop()
+    until(lambda: said(logging.WARNING))
+    assert len(said(logging.WARNING)) == 1
+    assert f"{fake.address} failed: Connection refused" in said(logging.WARNING)[0]
+    assert waiting.is_alive()
+
+
+class Group:
+    """A real replica, and clients of it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.clients: list[Client] = []
+
+    def client(self) -> Client:
+        secret = Path(self.cluster.client_environment()["DTHREADING_SECRET_FILE"])
+        settings = Settings(servers=(self.cluster.servers,), namespace="test", secret=secret)
+        self.clients.append(Client(settings))
+        return self.clients[-1]
+
+
+@pytest.fixture
+def group() -> Iterator[Group]:
+    with Cluster(1) as cluster:
+        group = Group(cluster)
+        yield group
+        for client in group.clients:
+            client.close()
+
+
+def test_a_wait_for_a_lock_names_its_holder_once(group: Group, said: Any) -> None:
+    """As `dthreading locks` would; once for all who wait for the same, and anew for those who wait later."""
+    holder, waiter = group.client(), group.client()
+    lock = target()
+    fence = holder.call(lock, "acquire", (True, 1), ACQUIRE).value
+    waiting = [Caller(waiter, lock, "acquire", (True, number), ACQUIRE) for number in range(1, 5)]
+    until(lambda: said(logging.INFO))
+    until(lambda: all(call.is_long for call in waiter._service.session.pending))
+    (line,) = said(logging.INFO)
+    assert line.startswith("Lock 'orders', which a thread here has waited for for more than ")
+    assert f" is held by '{holder._service._label}' (session {holder.session})" in line
+    for _ in waiting:
+        owner = holder if fence is not None else waiter
+        owner.call(lock, "release", (None,), RELEASE)
+        fence = None
+    for one in waiting:
+        one.result()
+    assert not said(logging.WARNING)
+
+
+def test_a_thread_that_waits_for_itself_is_told_so(group: Group, said: Any) -> None:
+    """The oldest mistake with a Lock. Another thread of the process is another matter."""
+    client = group.client()
+    lock, other = target(), target("other")
+    for one in (lock, other):
+        client.call(one, "acquire", (True, 1), ACQUIRE)
+    waiting = Caller(client, lock, "acquire", (True, 1), ACQUIRE), Caller(client, other, "acquire", (True, 2), ACQUIRE)
+    until(lambda: len(said(logging.INFO)) == 2)
+    lines = sorted(said(logging.INFO))
+    assert "'orders'" in lines[0]
+    assert "is held by that very thread, which waits for itself" in lines[0]
+    assert lines[1].endswith("is held by this process")
+    for one in (lock, other):
+        client.call(one, "release", (None,), RELEASE)
+    for caller in waiting:
+        caller.result()
+
+
+def test_a_thousand_locks_make_a_few_lines(group: Group, said: Any) -> None:
+    client = group.client()
+    locks = [target(f"lock {number}") for number in range(3 * long_waits.LOGGED_MAX)]
+    for lock in locks:
+        client.call(lock, "acquire", (True, 1), ACQUIRE)
+    waiting = [Caller(client, lock, "acquire", (True, 2), ACQUIRE) for lock in locks]
+    until(lambda: len(said(logging.INFO)) == long_waits.LOGGED_MAX)
+    until(lambda: all(call.is_long for call in client._service.session.pending))
+    for lock in locks:
+        client.call(lock, "release", (None,), RELEASE)
+    for caller in waiting:
+        caller.result()
+    assert len(said(logging.INFO)) == long_waits.LOGGED_MAX
+
+
+def test_a_handler_that_waits_for_a_lock_does_not_wait_for_its_own_words(group: Group) -> None:
+    """It would be called with what it waits for, wait for that again, and so on."""
+    client = group.client()
+    lock = target()
+    client.call(lock, "acquire", (True, 1), ACQUIRE)
+    handled: list[str] = []
+    done: list[str] = []
+
+    class Locking(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            handled.append(record.getMessage())
+            client.call(lock, "acquire", (True, 2), ACQUIRE)
+            client.call(lock, "release", (None,), RELEASE)
+            done.append(record.getMessage())
+
+    handler = Locking()
+    logger = logging.getLogger("dthreading")
+    former = logger.level
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    try:
+        waiting = Caller(client, lock, "acquire", (True, 3), ACQUIRE)
+        until(lambda: len(calls := client._service.session.pending) == 2 and all(call.is_long for call in calls))
+        client.call(lock, "release", (None,), RELEASE)
+        waiting.result()
+        client.call(lock, "release", (None,), RELEASE)
+        until(lambda: done)
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(former)
+    assert len(handled) == 1

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A person's question to a replica that has other things to say."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from client_fake import SECRET
+
+from dthreading._client.discovery import admin_client
+from dthreading._client.settings.config import Settings
+from dthreading.errors import GroupUnreachable, ProtocolError
+from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.keys import Keys
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.messages import Answer, MoveOn, Query, Welcome
+from tests.dthreading._client.foreign_server import Stranger
+
+
+@pytest.fixture
+def stopping() -> Iterator[Any]:
+    """`stopping(*last words)`: the address of a replica that says these when it is asked, and ends."""
+    threads = []
+
+    def serve(listener: socket.socket, words: tuple[Any, ...]) -> None:
+        connection, _ = listener.accept()
+        decoder, acceptor = (
+            FrameDecoder(),
+            Acceptor(Keys.of(SECRET), os.urandom(16), Binding.to_address(listener.getsockname())),
+        )
+        with listener, connection:
+            while True:
+                for body in decoder.feed(connection.recv(65536)):
+                    message = decode(body)
+                    if isinstance(message, Query):
+                        connection.sendall(b"".join(frame(encode(word)) for word in words))
+                        return
+                    reply = acceptor.step(message) or Welcome("fake", 1, "", ())
+                    connection.sendall(frame(encode(reply)))
+
+    def start(*words: Any) -> str:
+        listener = socket.create_server(("127.0.0.1", 0))
+        threads.append(threading.Thread(target=serve, args=(listener, words)))
+        threads[-1].start()
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+    yield start
+    for thread in threads:
+        thread.join(20)
+
+
+def test_a_replica_that_is_stopping_may_still_answer(stopping: Any, secret_file: Path) -> None:
+    """It tells all its clients to move on, people too, and the answer may come after that."""
+    server = stopping(MoveOn("stopping"), Answer(1, {"replica": 1}))
+    assert admin_client.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {
+        "replica": 1
+    }
+
+
+def test_a_replica_that_stops_without_an_answer_is_one_that_did_not_answer(stopping: Any, secret_file: Path) -> None:
+    """Not one that speaks another protocol: the next one is asked then."""
+    with pytest.raises(GroupUnreachable, match="ended the connection"):
+        admin_client.ask_server(
+            Settings(servers=("one",), secret=secret_file), stopping(MoveOn("stopping")), "status", ()
+        )
+
+
+def test_a_question_goes_on_to_the_next_server_when_another_program_has_the_port(
+    stopping: Any, secret_file: Path
+) -> None:
+    """As `dthreading.delete` and the commands ask."""
+    other = Stranger("a web server")
+    try:
+        servers = other.address, stopping(Answer(1, "an answer"))
+        assert (
+            admin_client.ask_any(Settings(servers=servers, namespace="", secret=secret_file), "status", ())
+            == "an answer"
+        )
+        with pytest.raises(ProtocolError):
+            admin_client.ask_any(Settings(servers=(other.address,), namespace="", secret=secret_file), "status", ())
+    finally:
+        other.stop()

@@ -1,0 +1,368 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private conditions: no notification is lost or comes twice, whatever comes as they and their lock move."""
+
+import copy
+import pickle
+import random
+import signal
+import threading
+import time
+
+import pytest
+
+import dthreading
+from dthreading._client.local import conditions as local_conditions
+from dthreading._client.local import forking
+from dthreading._client.proxies import local
+from tests.tracing import local_files, struck_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+MOVING = local_files("locks", "monitor", "conditions")
+WAIT_S = 60
+OVER = {
+    "its own": dthreading.Condition,
+    "a Lock": lambda: dthreading.Condition(dthreading.Lock()),
+    "an RLock": lambda: dthreading.Condition(dthreading.RLock()),
+}
+
+
+@pytest.fixture(params=OVER.values(), ids=OVER)
+def condition(request):
+    """Over each sort of lock."""
+    return request.param()
+
+
+def is_local(thing):
+    return isinstance(thing, local.Local)
+
+
+def until(true):
+    """Until that is so: the state is asked, not a clock."""
+    for _ in range(WAIT_S * 10_000):
+        if true():
+            return
+        time.sleep(1e-4)
+    raise AssertionError("it never was")
+
+
+class Waiting:
+    """Threads that wait for one condition, in order, and what each was told."""
+
+    def __init__(self, background, condition, count, timeout=None):
+        self.told = []
+        self.threads = []
+        self._condition = condition
+        for number in range(count):
+            self.threads.append(background(self._wait, number, timeout))
+            until(lambda number=number: len(condition._local) == number + 1)
+
+    def _wait(self, number, timeout):
+        with self._condition:
+            notified = self._condition.wait(timeout)
+            self.told.append((number, notified))
+
+    def end(self):
+        for thread in self.threads:
+            thread.result()
+        assert not self._condition.locked()
+        return self.told
+
+
+def test_no_call_leaves_the_process_before_it_is_shared(condition, late_group, background):
+    waiting = Waiting(background, condition, 3)
+    with condition:
+        condition.notify()
+    until(lambda: waiting.told == [(0, True)])
+    with condition:
+        condition.notify_all()
+    assert sorted(waiting.end()) == [(0, True), (1, True), (2, True)]
+    for use in (condition.wait, condition.notify):
+        with pytest.raises(RuntimeError, match="on un-acquired lock"):
+            use()
+    assert is_local(condition)
+    assert not late_group.own.session
+
+
+def test_a_notification_is_not_spent_on_whose_time_has_run_out(condition, background):
+    """He waits for the lock by then, and would say that there was none."""
+    waiting = Waiting(background, condition, 2, WAIT_S)
+    with condition:
+        late = condition._local[0]
+        late.until = 0.0
+        local_conditions.wake_all([late])
+        until(lambda: len(condition._local) == 1)
+        condition.notify()
+    assert sorted(waiting.end()) == [(0, False), (1, True)]
+
+
+def test_a_signal_handler_that_outlasts_a_wait_does_not_make_it_endless(condition, background):
+    """As it does with `queue.SimpleQueue` before Python 3.13."""
+
+    def helper():
+        until(lambda: condition._local)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(1.1))
+    try:
+        with condition:
+            thread = background(helper)
+            assert condition.wait(1.0) is False  # time enough for the helper to see it
+        thread.result()
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.parametrize("inside", ["nobody", "the sharer", "another"])
+def test_whoever_waits_local_is_notified_in_the_group(condition, inside, late_group, background):
+    """In order, through a copy; and each holds the lock then as deep as before."""
+    waiting = Waiting(background, condition, 3)
+    go, came = threading.Event(), threading.Event()
+
+    def hold():
+        with condition:
+            came.set()
+            go.wait(WAIT_S)
+            assert condition.locked()
+
+    if inside == "another":
+        holder = background(hold)
+        came.wait(WAIT_S)
+    if inside == "the sharer":
+        with condition:
+            copied = copy.copy(condition)
+            assert copied.locked()
+    else:
+        copied = pickle.loads(pickle.dumps(condition))
+    go.set()
+    if inside == "another":
+        holder.result()
+    assert not is_local(condition)
+    assert not is_local(condition._lock)
+    assert copied._proxy_peek("waiters") == 3
+    with copied:
+        copied.notify()
+    until(lambda: waiting.told)
+    with copied:
+        copied.notify_all()
+    assert waiting.end() == [(0, True), (1, True), (2, True)]
+
+
+def test_a_wait_goes_on_with_the_time_and_the_depth_that_it_had(late_group, background):
+    condition, depths = dthreading.Condition(), []
+
+    def wait():
+        with condition, condition, condition:
+            assert condition.wait(0.2) is False
+            depths.append(condition._recursion_count())
+
+    waiter = background(wait)
+    until(lambda: condition._local)
+    copied = copy.copy(condition)
+    waiter.result()
+    assert depths == [3]
+    assert copied._proxy_peek("waiters") == 0
+    assert not copied.locked()
+
+
+def test_all_conditions_over_one_lock_move_together(late_group, background):
+    lock = dthreading.Lock()
+    full, empty = dthreading.Condition(lock), dthreading.Condition(lock)
+    for_full, for_empty = Waiting(background, full, 1), Waiting(background, empty, 1)
+    assert lock.fence is None
+    assert not any(map(is_local, (lock, full, empty)))
+    with empty:
+        empty.notify()
+    assert for_empty.end() == [(0, True)]
+    assert not for_full.told
+    with full:
+        full.notify()
+    assert for_full.end() == [(0, True)]
+    assert not is_local(dthreading.Condition(lock))
+
+
+def test_a_fork_shares_it_only_if_somebody_waits(late_group, background):
+    """Else parent and child agree on its name."""
+    idle, busy = dthreading.Condition(), dthreading.Condition()
+    waiting = Waiting(background, busy, 1)
+    forking._before_fork()
+    assert is_local(idle)
+    assert not is_local(busy)
+    with busy:
+        busy.notify()
+    assert waiting.end() == [(0, True)]
+    with idle:
+        idle.notify()
+        assert idle.wait(0.001) is False
+    assert not is_local(idle)
+    assert copy.copy(idle).name == idle.name
+
+
+def test_a_signal_handler_may_share_what_its_thread_waits_for(condition, late_group, background):
+    """The wait goes on in the group. Before it has begun, the handler is refused, and a signal that comes as the
+    thread falls asleep is handled when it wakes: so it is sent until it was of use.
+    """
+    copies = []
+
+    def handler(*_):
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        try:
+            copies.append(copy.copy(condition))
+        except RuntimeError:
+            signal.signal(signal.SIGUSR1, handler)
+
+    def shared():
+        if not copies:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        return copies
+
+    def helper():
+        until(lambda: condition._local)
+        until(shared)
+        with copies[0]:
+            copies[0].notify()
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        thread = background(helper)
+        with condition:
+            assert condition.wait(WAIT_S)
+        thread.result()
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+def test_what_a_notify_is_in_the_middle_of_is_not_shared_by_its_own_signal_handler(condition, late_group):
+    """Whoever shared it would wait for itself."""
+    with condition._lock._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):
+        copy.copy(condition)
+    assert is_local(condition)
+    assert not is_local(copy.copy(condition))
+
+
+def test_a_lock_over_which_somebody_waits_gets_no_name(late_group, background):
+    """Others may have the one of that name, and he would wait for them before he waits here."""
+    lock = dthreading.Lock()
+    condition = dthreading.Condition(lock)
+    waiting = Waiting(background, condition, 1)
+    with pytest.raises(RuntimeError, match="cannot get a name now"):
+        dthreading.Condition(lock, name="orders")
+    assert is_local(lock)
+    with condition:
+        condition.notify()
+    assert waiting.end() == [(0, True)]
+    assert dthreading.Condition(lock, name="orders").name == "orders"
+
+
+@pytest.mark.parametrize("held", [False, True])
+def test_an_interrupt_at_any_line_of_the_move_loses_nobody(condition, held, late_group, background):
+    """Those who wait are notified, once each, wherever they wait by then."""
+    lock = type(condition._lock)
+    step, place = 0, "somewhere"
+    while place:
+        step += 1
+        moving = dthreading.Condition(lock())
+        waiting = Waiting(background, moving, 2)
+        if held:
+            moving.acquire()
+        place = struck_at(step, lambda moving=moving: local.share(moving), MOVING)
+        if held:
+            moving.release()
+        copied = copy.copy(moving)
+        with moving:
+            moving.notify()
+        until(lambda waiting=waiting: waiting.told)
+        with copied:
+            assert copied._proxy_peek("waiters") == 1, place
+            copied.notify()
+        assert waiting.end() == [(0, True), (1, True)], place
+    assert step > 30
+
+
+@pytest.mark.parametrize("moves", [False, True])
+def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_and_the_notification_to_others(
+    condition, moves, late_group, background
+):
+    """The lock is held when it is raised, so that the end of `with` has something to release."""
+    lock = type(condition._lock)
+    step, place = 0, "somewhere"
+    while place:
+        step += 1
+        struck = dthreading.Condition(lock())
+        outcome = []
+
+        def wait(struck=struck, outcome=outcome, step=step):
+            with struck:
+                outcome.append(struck_at(step, lambda: outcome.append(struck.wait()), MOVING))
+
+        waiter = background(wait)
+        until(lambda struck=struck, outcome=outcome: struck._local or outcome)
+        waiting = Waiting(background, struck, 0)
+        if not outcome:
+            waiting.threads.append(background(waiting._wait, 1, None))
+            second = waiting.threads[0].ident
+            until(lambda line=struck._local, second=second: any(one.ident == second for one in line.copy()))
+        other = copy.copy(struck) if moves else struck
+        with other:
+            other.notify()
+        waiter.result()
+        place = outcome[-1]
+        if outcome[0] is True and len(outcome) == 2 and waiting.threads:
+            with other:
+                other.notify()
+        assert all(notified for _, notified in waiting.end()), place
+    assert step > 10
+
+
+def test_an_interrupt_at_any_line_of_a_notify_leaves_the_next_one_a_way(condition, late_group, background):
+    """It has woken whom it was to wake, or nobody."""
+    lock = type(condition._lock)
+    step, place = 0, "somewhere"
+    while place:
+        step += 1
+        struck = dthreading.Condition(lock())
+        waiting = Waiting(background, struck, 3)
+        with struck:
+            place = struck_at(step, lambda struck=struck: struck.notify(2), MOVING)
+            assert len(struck._local) in {1, 3}, place
+        copy.copy(struck)
+        with struck:
+            struck.notify_all()
+        assert sorted(waiting.end()) == [(0, True), (1, True), (2, True)], place
+    assert step > 5
+
+
+@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
+def test_a_buffer_in_use_moves_with_each_item_once(kind, background):
+    """The textbook's: two conditions over a lock, `notify` alone, and nobody looks again by himself."""
+    each = 10
+    for _ in range(40):
+        lock, items, got = kind(), [], []
+        not_empty, not_full = dthreading.Condition(lock), dthreading.Condition(lock)
+
+        def put(name, not_empty, not_full, items=items):
+            for number in range(each):
+                with not_full:
+                    while len(items) >= 2:
+                        assert not_full.wait()
+                    items.append((name, number))
+                    not_empty.notify()
+
+        def get(not_empty, not_full, items=items, got=got):
+            for _ in range(each):
+                with not_empty:
+                    while not items:
+                        assert not_empty.wait(random.choice((None, WAIT_S)))
+                    got.append(items.pop(0))
+                    not_full.notify()
+
+        threads = [background(put, name, not_empty, not_full) for name in "ab"]
+        threads += [background(get, not_empty, not_full) for _ in range(3)]
+        time.sleep(random.uniform(0, 2e-3))
+        with lock if random.random() < 0.3 else threading.Lock():
+            copies = copy.copy(not_empty), copy.copy(not_full)
+        threads.append(background(put, "c", *copies))
+        for thread in threads:
+            thread.result()
+        assert sorted(got) == [(name, number) for name in "abc" for number in range(each)]

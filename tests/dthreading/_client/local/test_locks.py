@@ -1,0 +1,314 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private locks: the interpreter's own until they are shared, and one lock always, whatever comes as they move."""
+
+import contextlib
+import copy
+import pickle
+import random
+import signal
+import sys
+import threading
+import time
+import weakref
+
+import pytest
+
+import dthreading
+from dthreading._client.local import locks as local_locks
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files, struck_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+MOVING = local_files("locks")
+WAIT_S = 60
+
+
+@pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)
+def kind(request):
+    return request.param
+
+
+def is_local(lock):
+    return isinstance(lock, local.Local)
+
+
+def is_free(lock, background):
+    """Whether another thread could have it now."""
+    if not background(lock.acquire, False).result():
+        return False
+    if not isinstance(lock, dthreading.RLock):
+        lock.release()
+    return True
+
+
+def test_no_call_leaves_the_process_before_it_is_shared(kind, late_group, background):
+    lock = kind()
+    assert lock.acquire(timeout=1)
+    assert background(lock.acquire, False).result() is False
+    assert background(lock.acquire, True, 0.001).result() is False
+    assert lock.locked()
+    lock.release()
+    with contextlib.ExitStack() as stack:  # asks the class for the ways in and out
+        stack.enter_context(lock)
+        assert lock.locked()
+    assert not lock.locked()
+    with pytest.raises(RuntimeError, match="release un"):
+        lock.release()
+    name = lock.name
+    assert name in repr(lock)
+    assert is_local(lock)
+    assert not late_group.own.session
+    other = copy.copy(lock)
+    assert not is_local(lock)
+    assert lock.name == other.name == name
+    with lock:
+        assert other.locked()
+    assert not other.locked()
+
+
+def test_the_first_fence_shares_it_while_it_is_held(kind, late_group):
+    """What comes after counts on from there; a free lock has none."""
+    lock = kind()
+    with lock:
+        first = lock.fence
+        assert first
+        assert lock.locked()
+    assert not lock.locked()
+    assert lock.fence is None
+    with lock:
+        assert lock.fence > first
+
+
+def test_a_dropped_lock_is_gone_at_once(kind):
+    """Nothing while local keeps it, and no collection is needed."""
+    known = len(local.local_objects)
+    lock = kind()
+    with lock:
+        pass
+    gone = weakref.ref(lock)
+    assert len(local.local_objects) == known + 1
+    del lock
+    assert gone() is None
+    assert len(local.local_objects) == known
+
+
+def test_an_rlock_moves_with_its_owner_and_depth(late_group, background):
+    """Shared by another thread than the one that is three levels deep in it."""
+    lock = dthreading.RLock()
+    deep, shared = threading.Event(), threading.Event()
+
+    def owner():
+        with lock, lock:
+            lock.acquire()
+            deep.set()
+            shared.wait(WAIT_S)
+            assert lock._is_owned()
+            assert lock._recursion_count() == 3
+            lock.release()
+            with lock:
+                assert not background(copied.acquire, False).result()
+        return lock._is_owned()
+
+    thread = background(owner)
+    deep.wait(WAIT_S)
+    copied = copy.copy(lock)
+    assert not copied.acquire(blocking=False)
+    shared.set()
+    assert thread.result() is False
+    assert copied.acquire(blocking=False)
+
+
+def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, monkeypatch):
+    """The group's was taken for him, and given back. No record of that may let him in when somebody else has it."""
+    lock, ask = dthreading.RLock(), dthreading.RLock._proxy_call
+    entered, leaving, left, moved = (threading.Event() for _ in range(4))
+
+    def enter_twice():
+        with lock:
+            entered.set()
+            assert leaving.wait(WAIT_S)
+        left.set()
+        assert moved.wait(WAIT_S)
+        return lock.acquire(False)
+
+    def late(self, operation, *arguments, **options):
+        answer = ask(self, operation, *arguments, **options)
+        if operation == "acquire_restore":
+            leaving.set()
+            assert left.wait(WAIT_S)
+        return answer
+
+    thread = background(enter_twice)
+    assert entered.wait(WAIT_S)
+    with monkeypatch.context() as patch:
+        patch.setattr(dthreading.RLock, "_proxy_call", late)
+        other = copy.copy(lock)
+    with other:
+        moved.set()
+        assert thread.result() is False
+
+
+def test_who_waits_local_goes_on_when_another_process_releases_the_lock(late_group, background, monkeypatch):
+    """It is used as a signal: whoever is inside will never come to release it."""
+    monkeypatch.setattr(local_locks, "POLL_S", 0.01)
+    lock = dthreading.Lock()
+    lock.acquire()
+    waiting = [background(lock.acquire) for _ in range(3)]
+    copied = copy.copy(lock)
+    for left in (3, 2, 1):
+        assert sum(thread.is_alive() for thread in waiting) == left
+        copied.release()
+        while sum(thread.is_alive() for thread in waiting) == left:
+            time.sleep(0.001)
+
+
+def test_it_moves_though_it_changes_hands_at_every_attempt(kind, late_group, background, monkeypatch):
+    lock, attempts = kind(), []
+    monkeypatch.setattr(local_locks, "_close_free", lambda _: False)
+    monkeypatch.setattr(local_locks, "_close_held", attempts.append)
+    copied = copy.copy(lock)
+    assert attempts
+    assert background(lock._local_lock.acquire, False).result()
+    assert is_free(copied, background)
+
+
+def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
+    """A tracer that lets others run between two lines of the move, now and then."""
+
+    def trace(frame, event, _):
+        if frame.f_code.co_filename not in MOVING:
+            return None
+        if event == "line" and random.random() < chance:
+            time.sleep(random.choice(pauses))
+        return trace
+
+    return trace
+
+
+@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.parametrize("held", [False, True])
+def test_one_holder_at_a_time_while_it_moves(kind, held, background):
+    """Threads use the lock, one of them shares it and goes on with the copy, at any moment and from any line."""
+    for _ in range(60):
+        lock, inside, turns = kind(), [], []
+
+        def critical(inside=inside, turns=turns):
+            inside.append(1)
+            assert len(inside) == 1, "two are inside"
+            if random.random() < 0.3:
+                time.sleep(random.choice((0, 1e-5, 1e-4)))
+            turns.append(inside.pop())
+
+        def user(lock=lock, critical=critical):
+            sys.settrace(everywhere(0.02))
+            for _ in range(8):
+                with lock:
+                    critical()
+
+        def sharer(lock=lock, critical=critical):
+            time.sleep(random.uniform(0, 1e-3))
+            sys.settrace(everywhere(0.1))
+            with lock if held else contextlib.nullcontext():
+                copied = copy.copy(lock)
+            for _ in range(8):
+                with copied:
+                    critical()
+
+        for thread in [background(user), background(user), background(sharer), background(user)]:
+            thread.result()
+        assert len(turns) == 32
+        assert not lock.locked()
+
+
+def test_who_is_leaving_when_it_moves_leaves_it_in_the_group(kind, late_group, background, monkeypatch):
+    """It closes while he is at any line of the way out, which he has begun while local."""
+    step, places = 0, ["somewhere"]
+    while places:
+        step, places = step + 1, []
+        lock, moving, leaving, shared = kind(), threading.Event(), threading.Event(), threading.Event()
+
+        def make_twin(lock, make=type(lock)._local_twin, moving=moving, leaving=leaving):
+            moving.set()
+            leaving.wait(WAIT_S)
+            return make(lock)
+
+        def stop(place, places=places, leaving=leaving, shared=shared):
+            places.append(place)
+            leaving.set()
+            shared.wait(WAIT_S)
+
+        def owner(lock=lock, moving=moving, leaving=leaving, stop=stop, step=step):
+            lock.acquire()
+            moving.wait(WAIT_S)
+            with calling_at(step, stop, {local_locks.__file__}):
+                lock.release()
+            leaving.set()
+
+        monkeypatch.setattr(type(lock), "_local_twin", make_twin)
+        thread = background(owner)
+        while not lock.locked():
+            time.sleep(0)
+        copied = copy.copy(lock)
+        shared.set()
+        thread.result()
+        monkeypatch.undo()
+        assert is_free(copied, background), places
+    assert step > 2
+
+
+@pytest.mark.parametrize("held", ["free", "by this thread", "by another"])
+def test_an_interrupt_at_any_line_of_the_move_leaves_one_lock(kind, held, late_group, background):
+    """Whether it has moved by then or not: who was inside still is, and can leave; then it is free, here and there."""
+    step, place = 0, "somewhere"
+    while place:
+        step += 1
+        lock, go, came = kind(), threading.Event(), threading.Event()
+
+        def holder(lock=lock, go=go, came=came):
+            with lock:
+                came.set()
+                go.wait(WAIT_S)
+
+        thread = background(holder) if held == "by another" else None
+        if thread is not None:
+            came.wait(WAIT_S)
+        with lock if held == "by this thread" else contextlib.nullcontext():
+            place = struck_at(step, lambda lock=lock: local.share(lock), MOVING)
+            assert lock.locked() == (held != "free"), place
+            assert held == "free" or not background(lock.acquire, False).result(), place
+        go.set()
+        if thread is not None:
+            thread.result()
+        copied = pickle.loads(pickle.dumps(lock))
+        assert not lock.locked(), place
+        with copied:
+            assert lock.locked(), place
+        assert is_free(lock, background), place
+    assert step > 10
+
+
+def test_signals_that_raise_never_leave_it_held(kind):
+    """While local, wherever they strike: the way in is one step, and so is the way out."""
+
+    class Strike(Exception):
+        pass
+
+    def strike(*_):
+        raise Strike
+
+    lock, strikes = kind(), 0
+    before = signal.signal(signal.SIGALRM, strike)
+    try:
+        while strikes < 1500:
+            try:
+                signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, 2e-4))
+                while True:
+                    with lock:
+                        pass
+            except Strike:
+                strikes += 1
+                assert not lock.locked()
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)

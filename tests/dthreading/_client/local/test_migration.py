@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rules by which private objects move, each with what comes about where it is broken."""
+
+import copy
+import types
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading._client.local import forking
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+MOVING = local_files("locks")
+
+
+@pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)
+def kind(request):
+    return request.param
+
+
+def is_local(thing):
+    return isinstance(thing, local.Local)
+
+
+def check_free(lock, background, place):
+    """Another thread can have it, and it is released once."""
+
+    def use():
+        assert lock.acquire(blocking=False), place
+        lock.release()
+
+    background(use).result()
+    assert not lock.locked(), place
+
+
+def test_whoever_enters_as_it_moves_is_alone_inside(kind, late_group, background):
+    """It moves at any line of the way in, when it is used for the first time and later: by a signal handler, say."""
+    for used in (False, True):
+        step, places = 0, ["somewhere"]
+        while places:
+            step, places, copies = step + 1, [], []
+            lock = kind()
+            if used:
+                with lock:
+                    pass
+
+            def move(place, places=places, copies=copies, lock=lock):
+                places.append(place)
+                copies.append(copy.copy(lock))
+
+            with calling_at(step, move, MOVING):
+                lock.acquire()
+            for copied in copies:
+                assert not background(copied.acquire, False).result(), places
+            lock.release()
+            check_free(lock, background, places)
+        assert step > 3
+
+
+def test_whoever_leaves_as_it_moves_leaves_it_free(kind, late_group, background):
+    """At any line of the move: a signal handler, which comes in between, releases what its thread holds."""
+    step, places = 0, ["somewhere"]
+    while places:
+        step, places = step + 1, []
+        lock = kind()
+        lock.acquire()
+
+        def leave(place, places=places, lock=lock):
+            places.append(place)
+            lock.release()
+
+        with calling_at(step, leave, MOVING):
+            copied = copy.copy(lock)
+        if not places:
+            lock.release()
+        check_free(copied, background, places)
+        check_free(lock, background, places)
+    assert step > 20
+
+
+def test_of_a_queue_that_cannot_be_sent_nothing_is(late_group, monkeypatch):
+    """Neither what comes before the item that cannot be."""
+    line, said, submit = dthreading.queue.Queue(), [], late_group.submit
+    line.put("first")
+    line.put(lambda: "second")
+    monkeypatch.setattr(late_group, "submit", lambda command, **how: said.append(command) or submit(command, **how))
+    with pytest.raises(TypeError, match="a function cannot be put"):
+        copy.copy(line)
+    assert said
+    assert not any(b"first" in command for command in said)
+
+
+def test_what_others_find_by_name_is_the_groups_from_the_start(late_group):
+    """And a queue that is to give items out again when whoever took them has died."""
+    module = types.ModuleType("shop.orders")
+    exec("import dthreading\nopen_now = dthreading.Event()\nturn = dthreading.Lock()", vars(module))
+    assert module.turn.name == "shop.orders.turn"
+    for shared in (
+        dthreading.Lock(name="orders"),
+        dthreading.Semaphore(name="places"),
+        dthreading.queue.Queue(redeliver=True),
+        module.open_now,
+        module.turn,
+    ):
+        assert not is_local(shared)
+
+
+def test_a_fork_finds_all_but_free_locks_in_the_group(late_group):
+    """With what is in them. Free locks are made anew by whoever comes first."""
+    free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
+    held.acquire()
+    line.put("first")
+    permits.acquire()
+    forking._before_fork()
+    assert is_local(free)
+    assert not any(map(is_local, (held, line, permits)))
+    assert held.locked()
+    assert line.qsize() == permits._value == 1
+    with free:
+        assert not is_local(free)

@@ -1,0 +1,356 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Several threads use a private object, and it is shared while one of them stands at any line: all eleven classes.
+
+A scene gives the object and what its threads do. Each of those asserts what must hold under any schedule.
+"""
+
+import copy
+import itertools
+import queue
+import threading
+import time
+from functools import partial
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading._client.local import forking
+from dthreading._client.local import monitor as local_monitor
+from dthreading._client.proxies import local
+from tests.dthreading.conftest import WAIT_S
+from tests.tracing import calling_at, local_files
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+LOCAL_FILES = local_files()
+LINES = LOCAL_FILES | {threading.__file__, queue.__file__}
+TURN_S = 0.005
+"""How long a thread stands still for another that may be waiting for it. Nothing is judged by that."""
+
+
+def until(true):
+    for _ in range(WAIT_S * 1000):
+        if true():
+            return
+        time.sleep(1e-3)
+    raise AssertionError("it never was")
+
+
+def exclusion(make, depth=1, room=1):
+    lock, inside = make(), []
+    acquire, release = lock.acquire, lock.release  # kept from before the move, as `threading.Condition` does
+
+    def critical():
+        inside.append(1)
+        time.sleep(0)
+        assert len(inside) <= room
+        inside.pop()
+
+    def by_with():
+        with lock:
+            for _ in range(depth - 1):
+                with lock:
+                    critical()
+            critical()
+
+    def by_hand():
+        for _ in range(2):
+            for _ in range(depth):
+                assert acquire(timeout=WAIT_S)
+            critical()
+            for _ in range(depth):
+                release()
+
+    def is_free():
+        assert all(lock.acquire(blocking=False) for _ in range(room))
+
+    return lock, [by_with, by_hand], is_free
+
+
+def turns(make):
+    condition, turn = make(), [0]
+
+    def play(own):
+        with condition:
+            while turn[0] != own:
+                assert condition.wait(WAIT_S)
+            turn[0] += 1
+            condition.notify()
+
+    def is_free():
+        assert condition.acquire(blocking=False)
+
+    return condition, [partial(play, 1), partial(play, 0)], is_free
+
+
+def flag():
+    event = dthreading.Event()
+    is_set = event.is_set
+
+    def wait():
+        assert event.wait(WAIT_S)
+        assert is_set()
+
+    def is_lowered():
+        event.clear()
+        assert not is_set()
+
+    return event, [wait, event.set], is_lowered
+
+
+def phases(*, acts):
+    ended, actions, indices = [-1, -1], [], []
+    barrier = dthreading.Barrier(2, partial(actions.append, 1) if acts else None)
+
+    def work(own):
+        for phase in range(2):
+            ended[own] = phase
+            indices.append((phase, barrier.wait(WAIT_S)))
+            assert ended[1 - own] >= phase, "it went on alone"
+
+    def has_counted():
+        assert sorted(indices) == [(0, 0), (0, 1), (1, 0), (1, 1)]
+        assert (len(actions), barrier.n_waiting, barrier.broken) == (2 * acts, 0, False)
+
+    return barrier, [partial(work, 0), partial(work, 1)], has_counted
+
+
+def pipeline(make):
+    line = make()
+    counts = hasattr(line, "task_done")
+
+    def put():
+        for number in range(2):
+            line.put(number)
+        if counts:
+            line.join()
+
+    def get():
+        for number in range(2):
+            assert line.get(timeout=WAIT_S) == number
+            if counts:
+                line.task_done()
+
+    def is_empty():
+        assert line.empty()
+        assert not counts or line.unfinished_tasks == 0
+
+    return line, [get, put], is_empty
+
+
+SCENES = {
+    "Lock": partial(exclusion, dthreading.Lock),
+    "RLock": partial(exclusion, dthreading.RLock, depth=2),
+    "Semaphore": partial(exclusion, dthreading.Semaphore),
+    "BoundedSemaphore": partial(exclusion, dthreading.BoundedSemaphore),
+    "Condition": partial(turns, dthreading.Condition),
+    "Condition over a Lock": partial(turns, lambda: dthreading.Condition(dthreading.Lock())),
+    "Event": flag,
+    "Barrier": partial(phases, acts=False),
+    "Barrier with an action": partial(phases, acts=True),
+    "Queue": partial(pipeline, lambda: dthreading.queue.Queue(1)),
+    "LifoQueue": partial(pipeline, lambda: dthreading.queue.LifoQueue(1)),
+    "PriorityQueue": partial(pipeline, lambda: dthreading.queue.PriorityQueue(1)),
+    "SimpleQueue": partial(pipeline, dthreading.queue.SimpleQueue),
+}
+WAYS = {"a copy": copy.copy, "a fork": lambda _: forking._before_fork()}
+
+
+@pytest.fixture(autouse=True)
+def _nothing_else_at_home():
+    """A fork would share what other tests have left."""
+    others = set(local.local_objects)
+    local.local_objects.clear()
+    yield
+    local.local_objects.update(others)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("scene", SCENES.values(), ids=SCENES)
+def test_it_may_move_while_a_thread_stands_at_any_line(scene, way, late_group, background):
+    for stopped in range(2):
+        for step in itertools.count(1):
+            thing, parts, check = scene()
+            movers = []
+
+            def move(_, thing=thing, movers=movers):
+                movers.append(background(way, thing))
+                movers[0].join(TURN_S)
+
+            def stop(part=parts[stopped], step=step, move=move):
+                with calling_at(step, move, LINES):
+                    part()
+
+            parts[stopped] = stop
+            for thread in [background(part) for part in parts]:
+                thread.result()
+            if not movers:
+                break
+            movers[0].result()
+            check()
+
+
+@pytest.mark.parametrize("scene", SCENES.values(), ids=SCENES)
+def test_threads_may_use_it_while_its_move_stands_at_any_line(scene, late_group, background):
+    """One of them has begun before."""
+    for step in itertools.count(1):
+        thing, (first, second), check = scene()
+        threads = [background(first)]
+
+        def use(_, threads=threads, second=second):
+            threads.append(background(second))
+            threads[-1].join(TURN_S / 3)
+
+        with calling_at(step, use, LOCAL_FILES):
+            copy.copy(thing)
+        is_over = len(threads) == 1
+        if is_over:
+            use("")
+        for thread in threads:
+            thread.result()
+        check()
+        if is_over:
+            break
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
+def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, background):
+    """As they do without the GIL. The move has begun; the holder leaves and comes again up to one line, the move goes
+    on up to another, and then the holder first.
+    """
+    for user_step in itertools.count(1):
+        stood = []
+        for move_step in itertools.count(1):
+            lock, moved = kind(), []
+            inside, begun, stands, goes_on = (threading.Event() for _ in range(4))
+
+            def stand(place, stood=stood, stands=stands, goes_on=goes_on):
+                stood.append(place)
+                stands.set()
+                assert goes_on.wait(WAIT_S)
+
+            def use(lock=lock, inside=inside, begun=begun, stands=stands, stand=stand, step=user_step):
+                lock.acquire()
+                inside.set()
+                assert begun.wait(WAIT_S)
+                with calling_at(step, stand, LOCAL_FILES):
+                    lock.release()
+                    assert lock.acquire(blocking=False)
+                stands.set()
+                assert not background(lock.acquire, False).result()
+                lock.release()
+
+            user = background(use)
+            assert inside.wait(WAIT_S)
+
+            def let_him(place, moved=moved, goes_on=goes_on, user=user):
+                moved.append(place)
+                goes_on.set()
+                user.join(TURN_S / 3)
+
+            def make_twin(lock, make=type(lock)._local_twin, begun=begun, stands=stands):
+                begun.set()
+                assert stands.wait(WAIT_S)
+                return make(lock)
+
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(type(lock), "_local_twin", make_twin)
+                with calling_at(move_step, let_him, LOCAL_FILES):
+                    copied = copy.copy(lock)
+            goes_on.set()
+            user.result()
+            assert copied.acquire(blocking=False), (stood[-1:], moved)
+            if not moved:
+                break
+        if not stood:
+            break
+    assert user_step > 10
+
+
+def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, background, monkeypatch):
+    """It is shared after the last phase has drained, and before he has the barrier's lock again."""
+    barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
+    room, drains, shared = barrier._local._cond, threading.Event(), threading.Event()
+
+    def late(*arguments, **options):
+        assert (drains if threading.current_thread() is slow else shared).wait(WAIT_S)
+        return come_back(*arguments, **options)
+
+    slow = background(barrier.wait)
+    until(lambda: room._waiters)
+    monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
+    fast = background(lambda: (barrier.wait(), barrier.wait()))
+    until(lambda: barrier._local._state == 1 and room._waiters)
+    drains.set()
+    assert slow.result() == 0
+    copy.copy(barrier)
+    shared.set()
+    until(lambda: barrier.n_waiting == 1 or barrier._local._count)
+    assert not barrier._local._count, "he has begun the phase while local"
+    assert (barrier.wait(), fast.result()) == (1, (1, 0))
+
+
+@pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
+def test_who_is_on_his_way_to_the_group_misses_nothing(way, late_group, background, monkeypatch):
+    """Neither a flag that is up for a moment, nor a reset; and he counts as waiting."""
+    event, barrier, done = dthreading.Event(), dthreading.Barrier(2), threading.Event()
+    come_back = local_monitor.Monitor._reacquire
+
+    def late(*arguments, **options):
+        assert done.wait(WAIT_S)
+        return come_back(*arguments, **options)
+
+    monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
+    waiter, party = background(event.wait, WAIT_S / 2), background(barrier.wait)
+    until(lambda: event._local._cond._waiters and barrier._local._cond._waiters)
+    way(event), way(barrier)
+    event.set()
+    event.clear()
+    waiting = barrier.n_waiting
+    barrier.reset()
+    done.set()
+    assert waiting == 1
+    assert waiter.result() is True
+    with pytest.raises(dthreading.BrokenBarrierError):
+        party.result()
+
+
+@pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
+def test_an_action_may_share_other_things_while_its_barrier_is_to_be_shared(way, late_group, background):
+    acts, comes = threading.Event(), threading.Event()
+
+    def action():
+        acts.set()
+        assert comes.wait(WAIT_S)
+        mover.join(TURN_S)
+        copy.copy(dthreading.Lock())
+
+    barrier = dthreading.Barrier(1, action)
+    party = background(barrier.wait)
+    assert acts.wait(WAIT_S)
+    mover = background(way, barrier)
+    comes.set()
+    assert party.result() == 0
+    mover.result()
+
+
+def test_what_is_put_late_is_not_got_before_what_is_on_its_way(late_group, background):
+    """The first item is being made bytes of when the second is put, and somebody comes for one."""
+    line, threads = dthreading.queue.SimpleQueue(), []
+
+    class Slow:
+        def __reduce__(self):
+            threads.append(background(line.put, "second"))
+            until(lambda: line._local.items)
+            threads.append(background(line.get))
+            threads[1].join(TURN_S)
+            return str, ("first",)
+
+    line.put(Slow())
+    copy.copy(line)
+    assert threads[1].result() == "first"
+    threads[0].result()
+    assert line.get() == "second"

@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private SimpleQueues and PriorityQueues: what finalizers put in between, and one order here and in the group."""
+
+import copy
+import linecache
+import operator
+import random
+import signal
+import sys
+import threading
+import time
+from fractions import Fraction
+
+import pytest
+
+import dthreading.queue
+from dthreading._client.local import queues as local_queues
+from dthreading._client.local import simple_queue as local_simple_queue
+from dthreading._client.proxies import local
+from tests.tracing import calling_at, local_files, struck_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+WAIT_S = 60
+
+
+def is_local(thing):
+    return isinstance(thing, local.Local)
+
+
+def emptied(line):
+    return [line.get() for _ in range(line.qsize())]
+
+
+# --- SimpleQueue
+
+
+@pytest.mark.parametrize("operation", ["put", "get", "move"])
+def test_a_put_may_come_at_any_line_of_another_call(operation, late_group):
+    """By a finalizer or signal handler: all items come out, once each."""
+    files = local_files("monitor", "simple_queue")
+    step, places = 0, ["somewhere"]
+    while places:
+        step, places = step + 1, []
+        line = dthreading.queue.SimpleQueue()
+        line.put(1)
+        expected = [1]
+
+        def come_in_between(place, places=places, line=line, expected=expected):
+            places.append(place)
+            file, _, number = place.rpartition(":")
+            # Between the last look at the line and its end no finalizer and no signal can come, only a tracer.
+            if "__class__ =" not in linecache.getline(file, int(number)):
+                line.put("nested")
+                expected.append("nested")
+
+        with calling_at(step, come_in_between, files):
+            if operation == "put":
+                line.put(2)
+                expected.append(2)
+            elif operation == "get":
+                expected.remove(line.get())
+            else:
+                copy.copy(line)
+        assert sorted(emptied(line), key=str) == sorted(expected, key=str), places
+    assert step > 3
+
+
+def test_a_signal_handler_puts_what_its_own_thread_waits_for():
+    line = dthreading.queue.SimpleQueue()
+    before = signal.signal(signal.SIGALRM, lambda *_: line.put("at last"))
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.01)
+        assert line.get(timeout=WAIT_S) == "at last"
+    finally:
+        signal.signal(signal.SIGALRM, before)
+
+
+def test_each_item_comes_out_once_while_it_moves(late_group, background):
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    each = 30
+    for _ in range(30):
+        line, got = dthreading.queue.SimpleQueue(), []
+
+        def put(name, line=line):
+            for number in range(each):
+                line.put((name, number))
+
+        def get(line=line, got=got):
+            while (item := line.get(timeout=WAIT_S)) is not None:
+                got.append(item)
+
+        threads = [background(get), background(get), background(put, "a"), background(put, "b")]
+        time.sleep(random.uniform(0, 1e-3))
+        copied = copy.copy(line)
+        threads.append(background(put, "c", copied))
+        for thread in threads[2:]:
+            thread.result()
+        for _ in range(2):
+            copied.put(None)
+        for thread in threads:
+            thread.result()
+        assert sorted(got) == [(name, number) for name in "abc" for number in range(each)]
+    sys.setswitchinterval(before)
+
+
+def test_who_is_interrupted_leaves_the_next_item_to_others(background):
+    """He may have been woken for it."""
+    step, place = 0, "somewhere"
+    while place:
+        step += 1
+        line, outcome = dthreading.queue.SimpleQueue(), []
+
+        def get(line=line, outcome=outcome, step=step):
+            outcome.append(struck_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
+
+        first = background(get)
+        while not line._local.waiting and not outcome:
+            time.sleep(0)
+        second = background(line.get)
+        line.put(1)
+        while first.is_alive() and second.is_alive():
+            time.sleep(0)
+        if not second.is_alive():  # it had not slept yet, and may have taken the item for which the first was woken
+            line.put(2)
+        first.result()
+        if not line.qsize():
+            line.put(2)
+        assert second.result() in {1, 2}, outcome
+        place = outcome[-1]
+    assert step > 10
+
+
+# --- PriorityQueue
+
+ROWS = [(2, {}), (1, [3]), Fraction(1, 3), 0.5, (1, "b"), True, (1,), 0, -1, ((1, 2), None), 2**70, 1.0]
+
+
+def test_it_orders_the_same_local_and_in_the_group(late_group):
+    """Equal ones as they came. What of an item has no order does not count."""
+    for key in (None, str, lambda item: 0):
+        rows = ROWS if key else [row for row in ROWS if type(row) is not tuple]
+        orders = []
+        for moves_after in (0, len(rows) // 2, len(rows), None):
+            line = dthreading.queue.PriorityQueue(key=key)
+            for number, row in enumerate(rows):
+                if number == moves_after:
+                    copy.copy(line)
+                line.put(row)
+            if moves_after == len(rows):
+                copy.copy(line)
+            assert is_local(line) == (moves_after is None)
+            orders.append(emptied(line))
+        assert all(order == orders[0] for order in orders)
+
+
+def test_a_long_one_is_in_order(monkeypatch):
+    """In several blocks, and with what comes and goes in between."""
+    monkeypatch.setattr(local_queues, "BLOCK_MAX", 8)
+    line, expected = dthreading.queue.PriorityQueue(), []
+    for serial in range(2000):
+        item = (random.randrange(50), serial)
+        line.put((item[0], [serial]))
+        expected.append(item)
+        if random.random() < 0.4:
+            expected.sort()
+            priority, (first,) = line.get()
+            assert (priority, first) == expected.pop(0)
+    assert [(priority, first) for priority, (first,) in emptied(line)] == sorted(expected)
+
+
+def test_what_compares_with_nothing_in_it_is_not_put(late_group):
+    line = dthreading.queue.PriorityQueue()
+    line.put("a string")
+    for item in (1, {"no": "order"}, float("nan")):
+        with pytest.raises((TypeError, ValueError)):
+            line.put(item)
+    assert line.unfinished_tasks == line.qsize() == 1
+
+
+def test_an_item_that_cannot_be_sent_keeps_it_local(late_group):
+    first, second = (1, lambda: "first"), (2, threading.Lock())
+    for line in (dthreading.queue.PriorityQueue(), dthreading.queue.SimpleQueue()):
+        line.put(first)
+        line.put(second)
+        with pytest.raises(TypeError, match="cannot be put"):
+            copy.copy(line)
+        assert is_local(line)
+        assert list(map(operator.is_, emptied(line), (first, second))) == [True, True]

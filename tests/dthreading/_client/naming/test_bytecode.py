@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which calls of a module are made again: programs at random, judged by their text and by what they do."""
+
+import ast
+import contextlib
+import random
+import sys
+import textwrap
+
+import pytest
+
+from dthreading._client.naming.bytecode import inside_loop, store_after
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+BLOCKS = (
+    "if flag():\n{}\nelse:\n{}",
+    "for _ in range(2):\n{}\n{}",
+    "for _ in range(2):\n{}\nelse:\n{}",
+    "count = 2\nwhile count:\n    count -= 1\n{}\n{}",
+    "try:\n{}\nexcept ValueError:\n{}",
+    "try:\n{}\nexcept ValueError:\n    pass\nelse:\n{}",
+    "try:\n{}\nfinally:\n{}",
+    "with quiet():\n{}\n{}",
+)
+LEAVES = ("made = Made()", "made = Made()", "fail()", "other = 1", "if flag():\n    {jump}")
+JUMPS = ("break", "continue")
+
+
+def program(chance, depth, *, in_loop):
+    """The text of some statements."""
+    lines = []
+    for _ in range(chance.randint(1, 3)):
+        if depth and chance.random() < 0.6:
+            block = chance.choice(BLOCKS)
+            loops = block.startswith(("for", "count"))
+            first = program(chance, depth - 1, in_loop=in_loop or loops)
+            second = program(chance, depth - 1, in_loop=in_loop)
+            if block.endswith("{}\n{}"):  # what follows the block stands outside of it
+                lines.append(block.format(textwrap.indent(first, "    "), second))
+            else:
+                lines.append(block.format(textwrap.indent(first, "    "), textwrap.indent(second, "    ")))
+        else:
+            leaf = chance.choice(LEAVES)
+            lines.append(leaf.format(jump=chance.choice(JUMPS if in_loop else ("pass",))))
+    return "\n".join(lines)
+
+
+def lines_in_loops(text):
+    """By the text alone: the lines of bodies of `for` and `while`."""
+    return {
+        line
+        for loop in ast.walk(ast.parse(text))
+        if isinstance(loop, ast.For | ast.While)
+        for statement in loop.body
+        for line in range(statement.lineno, (statement.end_lineno or 0) + 1)
+    }
+
+
+class Quiet:
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *error):
+        return True
+
+
+@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.filterwarnings("ignore:.* in a 'finally' block:SyntaxWarning")
+def test_a_call_is_in_a_loop_if_a_way_leads_back_to_it(seed):
+    """Never outside of every loop of the text; always, where it is seen to be made twice."""
+    chance = random.Random(seed)
+    text = program(chance, 3, in_loop=False)
+    looped, seen = lines_in_loops(text), {}
+
+    class Made:
+        def __init__(self):
+            frame = sys._getframe(1)
+            place = frame.f_lineno, frame.f_lasti
+            assert store_after(frame.f_code, frame.f_lasti).target == "made"
+            is_looped = inside_loop(frame.f_code, frame.f_lasti)
+            assert frame.f_lineno in looped or not is_looped, f"line {frame.f_lineno} of\n{text}"
+            seen[place] = seen.get(place, 0) + 1
+            assert is_looped or seen[place] == 1, f"line {frame.f_lineno} of\n{text}"
+
+    def fail():
+        if chance.random() < 0.3:
+            raise ValueError
+
+    scope = {"Made": Made, "fail": fail, "flag": lambda: chance.random() < 0.5, "quiet": Quiet}
+    with contextlib.suppress(ValueError):
+        exec(compile(text, "program", "exec"), scope)

@@ -1,0 +1,374 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Names: which place in a program means the same object everywhere, and which makes a new one each time."""
+
+import _thread
+import enum
+import functools
+import operator
+import runpy
+import subprocess
+import sys
+import textwrap
+import time
+import types
+import warnings
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading._client.naming import names as naming
+from dthreading._client.settings import config
+from dthreading.errors import AmbiguousName
+from dthreading.wire.limits import NAME_BYTES_MAX
+from dthreading.wire.messages import Lifetime
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+
+class Thing:
+    """Named as a primitive is: in its constructor."""
+
+    def __init__(self, *, name=None):
+        if name is not None:
+            named = naming.name_given(self, name)
+        else:
+            named = naming.name_for(self, "Thing")
+        self.name, self.lifetime, self.warning = named[:3]
+
+
+class Derived(Thing):
+    def __init__(self, extra=None, **options):
+        self.extra = extra
+        super().__init__(**options)
+
+
+@pytest.fixture(autouse=True)
+def _nothing_taken(monkeypatch):
+    monkeypatch.setattr(naming, "_taken", set())
+    monkeypatch.delenv("DTHREADING_NAMING", raising=False)
+
+
+def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
+    from dthreading._client.naming import automatic_names
+
+    read = []
+    monkeypatch.setattr(automatic_names, "store_after", lambda *place: read.append(place))
+    exec("for _ in range(100): lock = Lock()", {"__name__": "app.locks", "Lock": dthreading.Lock})
+    assert 0 < len(read) <= naming.CHECKS_MAX
+
+
+def run_module(text, name="app.locks"):
+    """Executes `text` as the module `name`, as an import does, and returns its globals."""
+    module = types.ModuleType(name)
+    vars(module).update(Thing=Thing, Derived=Derived)
+    exec(compile(textwrap.dedent(text), f"/app/{name}.py", "exec"), vars(module))
+    return vars(module)
+
+
+def is_private(thing):
+    return thing.lifetime is Lifetime.PRIVATE
+
+
+def test_a_given_name_is_the_name():
+    """`name=` wins over any place."""
+    thing = run_module("thing = Thing(name='orders')")["thing"]
+    assert (thing.name, thing.lifetime) == ("orders", Lifetime.NAMED)
+
+
+@pytest.mark.parametrize("bad", ["", "x" * (NAME_BYTES_MAX + 1), "\ud800"])
+def test_a_name_that_cannot_be_sent_is_refused(bad):
+    """Refused where it is written, not by a replica later."""
+    with pytest.raises(ValueError):
+        Thing(name=bad)
+
+
+def test_a_member_of_an_enum_is_its_value():
+    """It equals that string, and so does the name that it gives. (`str()` of the first is "Name.ORDERS".)"""
+    mixed = enum.Enum("Mixed", {"ORDERS": "orders"}, type=str)
+    for given in (mixed.ORDERS, enum.StrEnum("Plain", {"ORDERS": "orders"}).ORDERS):
+        assert (Thing(name=given).name, type(Thing(name=given).name)) == ("orders", str)
+
+
+def test_a_name_is_text():
+    """A number would be another name on the other side of a format."""
+    with pytest.raises(TypeError):
+        Thing(name=7)
+
+
+@pytest.mark.parametrize(
+    ("text", "target", "name"),
+    [
+        ("lock = Thing()", "lock", "app.locks.lock"),
+        ("lock: Thing = Thing()", "lock", "app.locks.lock"),
+        ("lock = other = Thing()", "lock", "app.locks.lock"),
+        ("(lock := Thing())", "lock", "app.locks.lock"),
+        ("lock = Derived(7)", "lock", "app.locks.lock"),
+        ("lock = Thing(**{})", "lock", "app.locks.lock"),
+        ("class box: make = Thing\nlock = box.make()", "lock", "app.locks.lock"),
+        ("lock = Thing(\n    name=None,\n)", "lock", "app.locks.lock"),
+        ("lock = Thing() if Thing else None", "lock", "app.locks.lock"),
+        ("lock = None if not Thing else Thing()", "lock", "app.locks.lock"),
+        ("global lock\nlock = Thing()", "lock", "app.locks.lock"),
+        ("try:\n    lock = Thing()\nfinally:\n    pass", "lock", "app.locks.lock"),
+        ("if Thing:\n    lock = Thing()", "lock", "app.locks.lock"),
+        ("for i in range(3):\n    pass\nlock = Thing()\nfor i in range(3):\n    pass", "lock", "app.locks.lock"),
+        ("from functools import partial\nlock = partial(Thing)()", "lock", "app.locks.lock"),
+        ("try:\n    import no_such_module\nexcept ImportError:\n    pass\nlock = Thing()", "lock", "app.locks.lock"),
+        ("with open('/dev/null') as file:\n    file.read()\nlock = Thing()", "lock", "app.locks.lock"),
+        ("with open('/dev/null') as file:\n    lock = Thing()", "lock", "app.locks.lock"),
+        ("try:\n    lock = Thing()\nexcept ValueError:\n    lock = None\nend = 1", "lock", "app.locks.lock"),
+        (
+            "for i in range(3):\n    try:\n        int('x')\n    except ValueError:\n        continue\nlock = Thing()",
+            "lock",
+            "app.locks.lock",
+        ),
+        (
+            "n = 3\nwhile n:\n    n -= 1\n    if n == 1:\n        break\nelse:\n    pass\nlock = Thing()",
+            "lock",
+            "app.locks.lock",
+        ),
+    ],
+)
+def test_a_module_global_is_named_after_its_place(text, target, name):
+    """A module's text runs once in each process, so the place is the same everywhere, as in pickle."""
+    thing = run_module(text)[target]
+    assert (thing.name, thing.lifetime) == (name, Lifetime.AUTOMATIC)
+
+
+def test_many_names_before_it():
+    """The target's index may need an EXTENDED_ARG."""
+    text = "\n".join(f"name_{i} = {i}" for i in range(700)) + "\nlock = Thing()"
+    assert run_module(text)["lock"].name == "app.locks.lock"
+
+
+def test_class_bodies():
+    """A class body at module level runs once too; so does one inside another."""
+    namespace = run_module(
+        """
+        class Outer:
+            lock = Thing()
+            class Inner:
+                lock = Thing()
+                global exported
+                exported = Thing()
+        """
+    )
+    assert namespace["Outer"].lock.name == "app.locks.Outer.lock"
+    assert namespace["Outer"].Inner.lock.name == "app.locks.Outer.Inner.lock"
+    assert namespace["exported"].name == "app.locks.exported"
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="type parameters came with 3.12")
+def test_generic_class_body():
+    """The frame that holds a class's type parameters stands between, and runs once as well."""
+    assert run_module("class Box[T]:\n    lock = Thing()")["Box"].lock.name == "app.locks.Box.lock"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "def make():\n    lock = Thing()\n    return lock\nlock = make()",
+        "def make():\n    return Thing()\nlock = make()",
+        "def make():\n    global lock\n    lock = Thing()\nmake()",
+        "def make():\n    class C:\n        lock = Thing()\n    return C.lock\nlock = make()",
+        "for i in range(1):\n    lock = Thing()",
+        "n = 1\nwhile n:\n    n -= 1\n    lock = Thing()",
+        "for i in range(1):\n    class C:\n        lock = Thing()\nlock = C.lock",
+        "for i in range(2):\n    try:\n        lock = Thing()\n        int('x')\n    except ValueError:\n        pass",
+        "for i in range(2):\n    with open('/dev/null'):\n        lock = Thing()",
+        "for i in range(1):\n    class C:\n        class D:\n            lock = Thing()\nlock = C.D.lock",
+        "lock = [Thing() for _ in range(1)][0]",
+        "lock = [Thing()][0]",
+        "lock, other = Thing(), Thing()",
+        "box = {'lock': Thing()}\nlock = box['lock']",
+        "import collections\nd = collections.defaultdict(Thing)\nlock = d['x']",
+        "class C: pass\nC.lock = Thing()\nlock = C.lock",
+        "lock = (lambda: Thing())()",
+        "locks = list(map(lambda _: Thing(), 'ab'))\nlock = locks[0]",
+        "locks = list(map(Derived, 'ab'))\nlock = locks[0]",
+        "\n".join(f"n{i} = {i}" for i in range(300)) + "\nlocks = tuple(map(Derived, 'ab'))\nlock = locks[0]",
+        "def f(lock=Thing()): return lock\nlock = f()",
+        "exec('class X:\\n    lock = Thing()', {'Thing': Thing, '__name__': 'y'}, box := {})\nlock = box['X'].lock",
+    ],
+)
+def test_everywhere_else_it_is_private(text):
+    """Each evaluation of these places makes a new object with `threading`, so it does with us."""
+    assert is_private(run_module(text)["lock"])
+
+
+def test_a_place_that_is_evaluated_again_is_private():
+    """A module that is reloaded gets new locks, as with `threading`; the first keeps the name."""
+    first, second = run_module("lock = Thing()")["lock"], run_module("lock = Thing()")["lock"]
+    assert first.lifetime is Lifetime.AUTOMATIC
+    assert is_private(second)
+
+
+def test_private_names_are_unique_and_say_where():
+    """Unique without asking anybody; the place in front is for people."""
+    made = run_module("def f(): return Thing()\nboth = f(), f()")["both"]
+    assert made[0].name != made[1].name
+    assert all(thing.name.startswith("app.locks:1~") for thing in made)
+
+
+@pytest.mark.parametrize("run_name", ["__main__", "__mp_main__"])
+def test_main_is_the_script(tmp_path, run_name):
+    """The script's stem, in the program itself and in the children that multiprocessing spawns."""
+    script = tmp_path / "orders.py"
+    script.write_text("lock = Thing()")
+    assert runpy.run_path(str(script), {"Thing": Thing}, run_name)["lock"].name == "orders.lock"
+
+
+def test_main_of_a_package_is_its_module(tmp_path, monkeypatch):
+    """`python -m package.module` knows its own name."""
+    (tmp_path / "shop_of_tests").mkdir()
+    (tmp_path / "shop_of_tests" / "till.py").write_text("lock = Thing()")
+    monkeypatch.syspath_prepend(str(tmp_path))
+    namespace = runpy.run_module("shop_of_tests.till", {"Thing": Thing}, "__main__")
+    assert namespace["lock"].name == "shop_of_tests.till.lock"
+
+
+def test_a_folder_that_is_run_is_named_after_itself(tmp_path):
+    """`python folder` runs `folder/__main__.py`, whose own stem says nothing."""
+    folder = tmp_path / "till"
+    folder.mkdir()
+    (folder / "__main__.py").write_text(
+        "from dthreading._client.primitives import naming\n"
+        "class Thing:\n"
+        "    def __init__(self): self.name = naming.name_for(self, 'Thing').text\n"
+        "lock = Thing()\nprint(lock.name)\n"
+    )
+    done = subprocess.run(
+        [sys.executable, str(folder)],
+        capture_output=True,
+        text=True,
+        check=True,
+        env={"PYTHONPATH": ":".join(sys.path)},
+    )
+    assert done.stdout.strip() == "till.lock"
+
+
+def test_warns_once_per_call_site(monkeypatch):
+    """With a group configured, `self.lock = Lock()` is worth a word, once, and the word says what to write."""
+    monkeypatch.setattr(config, "is_configured", lambda: True)
+    text = """
+    class Worker:
+        def __init__(self):
+            self.guard = Thing()
+    workers = [Worker() for _ in range(3)]
+    """
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("default")
+        run_module(text)
+    assert len(caught) == 1
+    assert caught[0].category is naming.PrivateNameWarning
+    assert caught[0].lineno == 4
+    assert "Thing(name='app.locks.Worker.guard')" in str(caught[0].message)
+
+
+@pytest.mark.parametrize(("mode", "configured"), [("auto", True), (None, False)])
+def test_silent(monkeypatch, mode, configured):
+    """Without a configured group private objects are as good as any."""
+    monkeypatch.setattr(config, "is_configured", lambda: configured)
+    if mode:
+        monkeypatch.setenv("DTHREADING_NAMING", mode)
+    assert is_private(run_module("def f(): return Thing()\nlock = f()")["lock"])
+
+
+def test_strict_refuses(monkeypatch):
+    """Strict names the line and what to write; names given and places at module level are fine."""
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    with pytest.raises(AmbiguousName, match=r"app\.locks\.py:2: .*Thing\(name="):
+        run_module("def f():\n    lock = Thing()\nf()")
+    assert run_module("lock = Thing()\nother = Thing(name='x')")["lock"].name == "app.locks.lock"
+
+
+def test_an_unknown_mode_is_refused(monkeypatch):
+    """A misspelt mode must not silently mean another one."""
+    monkeypatch.setenv("DTHREADING_NAMING", "stricct")
+    with pytest.raises(ValueError, match="DTHREADING_NAMING"):
+        run_module("def f(): return Thing()\nf()")
+
+
+def test_what_goes_on_into_an_expression_is_not_judged_yet(monkeypatch):
+    """`Condition(Lock(), name="orders")` names its lock; who uses an object that nobody named hears of it then."""
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    lock = run_module("def f(): return [Thing()][0]\nlock = f()")["lock"]
+    with pytest.raises(AmbiguousName):
+        lock.warning.issue()
+
+
+@pytest.mark.parametrize(
+    ("kind", "instead"),
+    [
+        (dthreading.Lock, "to name it, write Lock(name='orders')"),
+        (dthreading.RLock, "to name it, write RLock(name='orders')"),
+        (dthreading.Condition, "the first argument is its lock; to name it, write Condition(name='orders')"),
+        (dthreading.Semaphore, "the first argument is its value; to name it, write Semaphore(name='orders')"),
+        (dthreading.BoundedSemaphore, "to name it, write BoundedSemaphore(name='orders')"),
+        (dthreading.Event, "to name it, write Event(name='orders')"),
+        (dthreading.Barrier, "the first argument is its parties; to name it, write Barrier(parties, name='orders')"),
+        (dthreading.queue.Queue, "the first argument is its maxsize; to name it, write Queue(name='orders')"),
+        (dthreading.queue.LifoQueue, "to name it, write LifoQueue(name='orders')"),
+        (dthreading.queue.PriorityQueue, "to name it, write PriorityQueue(name='orders')"),
+        (dthreading.queue.SimpleQueue, "to name it, write SimpleQueue(name='orders')"),
+    ],
+)
+def test_a_name_without_its_keyword_is_told_what_to_write(kind, instead):
+    """`Lock("orders")` is what everybody tries first. What it says is right: written so, the object has that name."""
+    with pytest.raises(TypeError) as refused:
+        kind("orders")
+    assert str(refused.value).startswith(f"{kind.__name__}('orders'): ")
+    assert str(refused.value).endswith(instead)
+    written = instead.rpartition("write ")[2]
+    assert eval(written, {kind.__name__: kind, "parties": 2}).name == "orders"
+
+
+def test_a_wrong_argument_is_said_of_a_class_that_users_know():
+    for module in (dthreading, dthreading.queue):
+        for name in {"Lock", "RLock", "Semaphore", "Event", "Barrier", "Queue", "SimpleQueue"} & {*module.__all__}:
+            with pytest.raises(TypeError) as refused:
+                getattr(module, name)(lease=3)
+            assert str(refused.value).partition(".")[0] in module.__all__
+
+
+def test_the_place_of_a_named_one_is_its_callers(tmp_path):
+    """Whoever makes it, and however many constructors stand between: its project follows from there."""
+    text = """
+        class Named(Lock):
+            def __init__(self):
+                super().__init__(name="orders")
+        class Shop:
+            def __init__(self):
+                self.turn = Lock(name="orders")
+                self.queue = Queue(name="orders")
+        shop = Shop()
+        made = [Named(), Lock(name="orders"), Event(name="orders"), shop.turn, shop.queue]
+    """
+    module = types.ModuleType("shop")
+    vars(module).update(__file__=str(tmp_path / "shop.py"), Queue=dthreading.queue.Queue)
+    vars(module).update(Lock=dthreading.Lock, Event=dthreading.Event)
+    exec(compile(textwrap.dedent(text), str(tmp_path / "shop.py"), "exec"), vars(module))
+    assert {thing._proxy_named.place.module for thing in module.made} == {"shop"}
+    assert {thing.name for thing in module.made} == {"orders"}
+
+
+@pytest.mark.parametrize("named", [{}, {"name": "orders"}])
+def test_one_that_no_line_has_made_is_private_or_has_its_name(named):
+    """The interpreter itself calls what a new thread runs, and what is registered for its end."""
+    made = []
+    kinds = [functools.partial(kind, **named) for kind in (dthreading.Lock, dthreading.Event)]
+    _thread.start_new_thread(made.extend, (map(operator.call, kinds),))
+    while len(made) < 2:
+        time.sleep(0)
+    assert all(thing.name == named.get("name", thing.name) for thing in made)
+
+
+def test_a_signal_handler_makes_an_object_while_what_names_it_is_loaded(monkeypatch):
+    """In the middle of an import nobody can wait for its end: the object is private, and nothing is said of it."""
+    begun = types.ModuleType("dthreading._client.naming.automatic_names")
+    monkeypatch.setitem(sys.modules, begun.__name__, begun)
+    monkeypatch.delattr("dthreading._client.naming.automatic_names", raising=False)
+    made = run_module("made = Thing()")["made"]
+    assert is_private(made)
+    assert made.warning is None

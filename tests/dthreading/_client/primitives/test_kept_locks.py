@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A kept lock by itself, on the test's clock: its end at each line of a thread, and a service thread that is late."""
+
+from __future__ import annotations
+
+import _thread
+import itertools
+from collections import deque
+
+import pytest
+
+from dthreading._client.calls.client import Client
+from dthreading._client.primitives import kept_locks as module
+from dthreading._client.primitives.kept_locks import KeptLock
+from dthreading._client.proxies.holds import Hold, Holds
+from dthreading._client.proxies.lifetimes import Pin
+from dthreading._client.session.calls import Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings.config import Settings
+from dthreading.wire.messages import Lifetime, Opened, Reply, Status
+from tests.tracing import calling_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+FENCE, SESSION, THREAD = 7, 3, 1
+
+
+def kept(now: list[float]) -> tuple[KeptLock, Holds]:
+    client = Client(Settings(servers=("nowhere:1",)), threaded=False)
+    client._clock = lambda: now[0]
+    client._service.session = session = ClientSession(namespace="", label="", ttl_ms=10_000)
+    client._service._clock = client._clock
+    session.connected(deque(), b"nonce", 0.0)
+    session.step(Opened(b"nonce", SESSION, 10_000), 0.0)
+    holds = Holds(outlives_proxies=False)
+    local = KeptLock(client, session, holds, Pin(Target("", "x", "Lock", (), Lifetime.NAMED)))
+    local.step(0.0)
+    session.step(Reply(0, 1, Status.OK, FENCE), 0.0)
+    local.release()
+    return local, holds
+
+
+def test_a_thread_sees_the_end_of_the_lease_by_itself() -> None:
+    """As when a stopped process goes on. Its hold is on record then, so that the release hears LockLost."""
+    now = [0.0]
+    local, holds = kept(now)
+    turn = (THREAD, _thread.allocate_lock(), 0)
+    assert local.enter(turn, True, -1)
+    now[0] = 10.0
+    assert not local.leave(turn)
+    assert holds.of(THREAD) == Hold(FENCE, SESSION, 1)
+
+
+def test_who_leaves_during_a_recall_hears_whether_the_hold_is_the_groups() -> None:
+    """Also where the closer has seen him inside, and is stopped before he takes him out of the line."""
+    for step in itertools.count(1):
+        local, holds = kept([0.0])
+        turn, left = (THREAD, _thread.allocate_lock(), 0), []
+        assert local.enter(turn, True, -1)
+        with calling_at(step, lambda _: left.append(local.leave(turn)), [module.__file__]):
+            local.close()
+        if not left:
+            break
+        assert left == [holds.of(THREAD) is None], step
+    assert step > 5

@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ReadWriteLock as its users see it, private and shared, and on its way from the one to the other."""
+
+import copy
+import pickle
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from itertools import count
+
+import pytest
+
+import dthreading
+from dthreading._client.local import read_write_lock as local_read_write_lock
+from dthreading._client.primitives import read_write_lock, with_statement
+from dthreading._client.proxies.local import Local
+from dthreading.errors import LockLost
+from tests.dthreading.conftest import WAIT_S
+from tests.tracing import struck_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
+
+SIDES = pytest.mark.parametrize("side", ["reader", "writer"])
+
+
+@pytest.fixture(params=["private", "named"])
+def lock(request, late_group):
+    return dthreading.ReadWriteLock(name="catalogue" if request.param == "named" else None)
+
+
+@pytest.fixture
+def thread():
+    """Makes threads, each of which does what it is given: `thread()(function)` is a future."""
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(ThreadPoolExecutor(1)).submit
+
+
+@pytest.fixture
+def until_in_line(late_group):
+    def in_line(lock):
+        if isinstance(lock, Local):
+            return len(lock._local.line)
+        found = late_group.machine.find(lock._proxy_target.namespace, lock.name)
+        return 0 if found is None else len(found.waiting)
+
+    def until(lock, waiters):
+        for _ in range(WAIT_S * 1000):
+            if in_line(lock) == waiters:
+                return
+            threading.Event().wait(0.001)
+        raise AssertionError(f"{in_line(lock)} wait, not {waiters}")
+
+    return until
+
+
+@pytest.mark.parametrize("held", ["reader", "writer"])
+@SIDES
+def test_only_readers_are_inside_together(lock, background, held, side):
+    with getattr(lock, held):
+        assert (lock.reader.locked(), lock.writer.locked()) == (held == "reader", held == "writer")
+        for options in {"blocking": False}, {"timeout": 0.01}:
+            assert background(partial(getattr(lock, side).acquire, **options)).result() is (held == side == "reader")
+
+
+def test_all_are_served_in_the_order_of_their_coming(lock, thread, until_in_line):
+    """A waiting writer keeps later readers out; those behind it enter together, and before the next writer."""
+    sides = lock.writer, lock.reader, lock.reader, lock.writer
+    threads, granted = [thread() for _ in sides], []
+    with lock.reader:
+        for run, side in zip(threads, sides, strict=True):
+            granted.append(run(side.acquire))
+            until_in_line(lock, len(granted))
+    for turn, left in ([0], 3), ([1, 2], 1), ([3], 0):
+        assert all(granted[one].result(WAIT_S) for one in turn)
+        until_in_line(lock, left)
+        for one in turn:
+            threads[one](sides[one].release).result(WAIT_S)
+
+
+def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, thread, background, until_in_line, interruptible):
+    def read_behind_it():
+        until_in_line(lock, 1)
+        reader = background(lock.reader.acquire)
+        until_in_line(lock, 2)
+        interruptible()
+        return reader.result()
+
+    thread()(lock.reader.acquire).result()  # it lives on, so no other thread gets its ident and its hold
+    with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - it may strike before the thread's start has returned
+        behind = background(read_behind_it)
+        lock.writer.acquire()
+    assert behind.result()
+
+
+@SIDES
+def test_a_thread_takes_again_what_it_holds_though_a_writer_waits(lock, thread, until_in_line, side):
+    own, other = getattr(lock, side), thread()
+    with own:
+        writer = other(lock.writer.acquire)
+        until_in_line(lock, 1)
+        with own, lock.reader:
+            pass
+        until_in_line(lock, 1)
+    assert writer.result(WAIT_S)
+
+
+def test_a_writer_goes_on_as_a_reader_and_no_writer_comes_between(lock, thread, until_in_line):
+    lock.writer.acquire()
+    reader = thread()
+    reading = reader(lock.reader.acquire)
+    until_in_line(lock, 1)
+    writing = thread()(lock.writer.acquire)
+    until_in_line(lock, 2)
+    lock.reader.acquire()
+    lock.writer.release()
+    assert reading.result(WAIT_S)
+    reader(lock.reader.release).result(WAIT_S)
+    until_in_line(lock, 1)
+    lock.reader.release()
+    assert writing.result(WAIT_S)
+
+
+def test_a_reader_is_refused_the_writer(lock):
+    with lock.reader, pytest.raises(RuntimeError, match="release the reader first"):
+        lock.writer.acquire(timeout=WAIT_S)
+    assert lock.writer.acquire(blocking=False)
+
+
+@SIDES
+def test_only_its_thread_releases_a_side(lock, background, side):
+    with getattr(lock, side), pytest.raises(RuntimeError, match="cannot release un-acquired lock"):
+        background(getattr(lock, side).release).result()
+    with lock.writer, pytest.raises(RuntimeError, match="cannot release un-acquired lock"):
+        lock.reader.release()
+
+
+def test_wrong_arguments_are_refused_as_by_a_lock(lock):
+    with pytest.raises(ValueError, match="non-blocking"):
+        lock.reader.acquire(blocking=False, timeout=1)
+    with pytest.raises(TypeError, match=r"write ReadWriteLock\(name='x'\)"):
+        dthreading.ReadWriteLock("x")
+    assert repr(lock).endswith("readers=0 writers=0>")
+
+
+def test_each_grant_has_a_greater_fence_and_a_writer_reads_under_its_own(lock):
+    with lock.reader:
+        first = lock.reader.fence
+        assert lock.writer.fence is None
+    with lock.writer, lock.writer, lock.reader:
+        assert lock.reader.fence == lock.writer.fence > first
+    assert lock.reader.fence is None
+
+
+@SIDES
+def test_what_a_lease_took_is_never_used_in_silence(late_group, side):
+    lock = dthreading.ReadWriteLock(name="catalogue")
+    own = getattr(lock, side)
+    own.acquire()
+    own.acquire()
+    late_group.lose(late_group.own)
+    for use in lambda: own.fence, lock.reader.acquire, own.release, own.release:
+        with pytest.raises(LockLost):
+            use()
+    assert lock.writer.acquire(blocking=False)
+
+
+def test_its_place_names_it_as_it_does_other_locks():
+    names = {"dthreading": dthreading, "__name__": "shop"}
+    exec("prices = dthreading.ReadWriteLock()", names)
+    assert names["prices"].name == "shop.prices"
+    assert not isinstance(names["prices"], Local)
+
+
+def test_a_private_one_needs_no_group(late_group):
+    lock = dthreading.ReadWriteLock()
+    with lock.writer, lock.reader:
+        assert not late_group.machine.registry.objects
+
+
+@pytest.mark.parametrize("sides", [("reader", "reader"), ("writer", "reader", "writer")])
+def test_it_is_shared_with_its_holders_and_who_waits(thread, until_in_line, sides):
+    lock, holder = dthreading.ReadWriteLock(), thread()
+    for side in sides:
+        holder(getattr(lock, side).acquire).result(WAIT_S)
+    writing = thread()(lock.writer.acquire)
+    until_in_line(lock, 1)
+    twin = pickle.loads(pickle.dumps(lock.reader))
+    assert twin.locked()
+    for side in sides:
+        until_in_line(lock, 1)
+        holder(getattr(lock, side).release).result(WAIT_S)
+    assert writing.result(WAIT_S)
+    assert not twin.acquire(blocking=False)
+
+
+@pytest.mark.usefixtures("_hasty")
+def test_a_writer_is_alone_while_it_moves(background):
+    def use(lock, inside, side):
+        for _ in range(20):
+            with getattr(lock, side):
+                inside.append(side)
+                assert "writer" not in (seen := list(inside)) or len(seen) == 1
+                inside.remove(side)
+
+    for _ in range(10):
+        lock, inside = dthreading.ReadWriteLock(), []
+        users = [background(use, lock, inside, side) for side in ("reader", "reader", "writer", "writer")]
+        copy.copy(lock)
+        for user in users:
+            user.result()
+        assert lock._proxy_status() == (0, 0)
+
+
+@SIDES
+@pytest.mark.parametrize("depth", [0, 1])
+def test_an_interrupt_at_any_line_of_with_leaves_its_level(lock, background, side, depth):
+    """On the way in and on the way out; an outer level stays."""
+    files = {module.__file__ for module in (with_statement, read_write_lock, local_read_write_lock)}
+    own = getattr(lock, side)
+
+    def is_free():
+        with ExitStack() as stack:
+            return lock.writer.acquire(blocking=False) and bool(stack.push(lock.writer))
+
+    for _ in range(depth):
+        own.acquire()
+    for step in count(1):
+        entered = []
+        place = struck_at(step, lambda entered=entered: entered.append(own.__enter__()), files)
+        if entered:
+            own.release()
+        own.acquire()
+        place += struck_at(step + 1, partial(own.__exit__, None, None, None), files)  # its first line has no signal
+        assert len(lock._held_levels()) == depth, place
+        assert background(is_free).result() == (not depth), place
+        if not place:
+            break
+    assert step > 20

@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Calls that the leader answers before they are chosen."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall
+from dthreading.errors import ProtocolError
+from dthreading.wire.messages import Call, Ended, Reply, Status
+from tests.dthreading._client.session.harness import Script, opened, settled, target
+
+EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
+
+
+def released(script: Script) -> PendingCall:
+    call = script.call(target(), "release", 1, policy=RELEASE)
+    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    assert (call.settled, call.status, call.value) == (True, Status.OK, None)
+    script.said()
+    return call
+
+
+@pytest.mark.parametrize("leaves", ["finish", "abandon"])
+def test_however_its_caller_leaves_it_is_said_again(leaves: str) -> None:
+    """An interrupt does not take back what has its place in the order."""
+    script = opened()
+    getattr(script.session, leaves)(released(script))
+    assert script.said() == []
+    assert (script.session.lent(), script.session.in_flight()) == (1, 0)
+    assert Call(7, 0, 1, 1, "release", (1,), True) in script.reconnect()
+    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    assert script.session.lent() == 1, "the next leader's early answer confirms nothing"
+    for _ in range(2):
+        script.hear(Reply(0, 1, Status.OK, None))
+        assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+
+
+def test_it_ends_with_its_session() -> None:
+    script = opened()
+    script.session.finish(released(script))
+    script.session.news.clear()
+    script.hear(Ended(7))
+    assert (script.session.unconfirmed, script.session.news) == ([], [])
+    assert script.session.cut_short, "the log of the process tells of it"
+
+
+def test_nothing_else_goes_on_before_the_log() -> None:
+    script = opened()
+    acquire, release = script.call(target(), policy=ACQUIRE), script.call(target(), "release", policy=RELEASE)
+    script.hear(Reply(0, 1, Status.PARKED, (1,)))
+    script.hear(Reply(1, 1, Status.PARKED, None))
+    assert not acquire.settled
+    assert not release.settled
+    with pytest.raises(ProtocolError):
+        script.hear(Reply(1, 1, Status.PARKED, ()))
+
+
+@pytest.mark.parametrize("step", ["copy", "record"])
+@pytest.mark.parametrize("meanwhile", [[DONE], [EARLY, DONE]])
+def test_the_log_may_answer_while_its_caller_takes_in_the_early_answer(
+    monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]
+) -> None:
+    """On the next connection, as when a signal handler makes a call there. The process would wait a lease at exit."""
+    script, lock = opened(), target()
+    script.session.finish(settled(script, lock, 0, 1))
+    call = script.call(lock, "release", 1, policy=RELEASE)
+
+    def late(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        script.reconnect()
+        for reply in meanwhile:
+            script.hear(reply)
+        return getattr(PendingCall, step)(*arguments)
+
+    monkeypatch.setattr(PendingCall, step, late)
+    assert script.session.answered(call, EARLY, script.now)
+    assert (call.settled, call.status) == (True, Status.OK)
+    script.session.finish(call)
+    assert (script.session.lent(), script.session.unconfirmed) == (0, [])

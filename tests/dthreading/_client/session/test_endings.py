@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The table of what becomes of an operation when its session ends is the one that users read."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._client.session import calls
+from dthreading._client.session.endings import OnLost
+from tests.faults.sim.checkers.invariants.documented_errors import promises
+
+MANNERS: Final = {
+    "`acquire` of a lock or semaphore": calls.ACQUIRE,
+    "`get`": calls.GET,
+    "`join`": calls.JOIN,
+    "`Event.wait`": calls.WAIT_EVENT,
+    "whatever only reads": calls.READ,
+    "`release` of a lock": calls.RELEASE,
+    "`notify`": calls.RELEASE,
+    "`Condition.wait`": calls.WAIT_CONDITION,
+    "`acquire` of an `RLock` by the thread that holds it": calls.REENTER,
+    "`put`": calls.PUT,
+    "`Semaphore.release`": calls.CHANGE,
+    "`task_done`": calls.CHANGE,
+    "`shutdown`": calls.CHANGE,
+    "`Event.set`": calls.CHANGE,
+    "`Event.clear`": calls.CHANGE,
+    "`Barrier.reset`": calls.CHANGE,
+    "`Barrier.abort`": calls.CHANGE,
+    "methods of your own classes": calls.CALL_GUARDED,
+    "`Barrier.wait`": calls.WAIT_BARRIER,
+    "also when the session ends during the barrier's action": calls.END_ACTION,
+}
+"""How each call is made that docs/guarantees.md names."""
+
+ERRORS: Final = {
+    OnLost.RETRY: "",
+    OnLost.LOCK_LOST: "LockLost",
+    OnLost.UNKNOWN: "OutcomeUnknown",
+    OnLost.BROKEN: "BrokenBarrierError",
+}
+
+
+def test_the_guarantees_say_what_the_table_says() -> None:
+    """Row by row: whoever writes an `except` goes by the page."""
+    assert promises() == {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}

@@ -1,0 +1,195 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading why` and `dthreading sessions`: who has it, since when, where he stands, and what for he waits."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT, Cluster
+from tests.command_runner import run
+from tests.system.programs import Programs, home_of_a_user, until, without_a_group
+
+PATIENCE_S = "600"
+SILENT = "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
+
+HOLDER = """
+    other = threading.Lock(name=sys.argv[2])
+    def work():
+        with threading.Lock(name=sys.argv[1]):
+            say("holds")
+            told()  # stands here
+            with other:
+                say("has both")
+    work()
+"""
+
+
+@pytest.fixture(scope="module")
+def group() -> Iterator[Cluster]:
+    with Cluster(3, memory=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def programs(group: Cluster, tmp_path: Path) -> Iterator[Programs]:
+    with Programs(group.client_environment(DTHREADING_LEASE=PATIENCE_S, DTHREADING_NAMESPACE="shop"), tmp_path) as all_:
+        yield all_
+
+
+def why(environment: dict[str, str], name: str) -> str:
+    done = run(["-m", "dthreading.commands", "why", name], environment)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def told(environment: dict[str, str], name: str) -> str:
+    """The same, as soon as each program has said in time where it stands. It is given a second."""
+    said = [SILENT]
+
+    def all_have() -> bool:
+        said[0] = why(environment, name)
+        return SILENT not in said[0]
+
+    until(all_have)
+    return said[0]
+
+
+def test_why_goes_from_program_to_program(group: Cluster, programs: Programs) -> None:
+    """Each has what the other waits for. They stand at lines of their own text, whichever replica they use."""
+    (first, second, _), folder = group.servers.split(","), programs.folder
+    mill = programs(HOLDER, "stock", "orders", script="mill", DTHREADING_SERVERS=first)
+    mill.hears("holds")
+    text = (folder / "mill.py").read_text().splitlines()
+    stands, called = text.index("        told()  # stands here") + 1, text.index("work()") + 1
+    header, place = told(group.client_environment(), "stock").splitlines()
+    assert header.startswith("Lock 'stock' of shop is held by mill.py ")
+    assert header.endswith(" s")
+    # `told` is a function of the program, too, and waits for a line.
+    assert place.endswith(f", called from {folder}/mill.py:{stands}, called from {folder}/mill.py:{called}")
+
+    store = programs(HOLDER, "orders", "stock", script="store", DTHREADING_SERVERS=second)
+    store.hears("holds")
+    store.tell()
+    waits = f"  at {folder}/store.py:{stands + 1}, called from {folder}/store.py:{called}"
+    group.until(lambda: group.leader().ask("locks", "stock")[0]["waiting"])
+    holder, _, waiter, place = told(group.client_environment(), "stock").splitlines()
+    assert "mill.py" in holder
+    assert waiter.startswith("1. store.py ")
+    assert " in Lock.acquire, for " in waiter
+    assert place == waits
+
+    mill.tell()
+    group.until(lambda: group.leader().ask("locks", "orders")[0]["waiting"])
+    group.until(lambda: all(node.ask("status")["deadlocks"] for node in group.nodes))
+    said = why(group.client_environment(), "stock")
+    assert "  which waits for Lock 'orders' of shop, held by store.py " in said
+    assert "  which waits for Lock 'stock' of shop, held by mill.py " in said
+    assert "  That is a deadlock: 2 threads or tasks wait for each other\n    (a) store.py " in said
+    assert f" waits in Lock.acquire of 'stock' for (b)\n      {waits}\n    (b) mill.py " in said
+
+
+def test_why_tells_as_much_where_nothing_is_configured(tmp_path: Path) -> None:
+    """No secret is asked for there, and the programs are no older for that."""
+    with home_of_a_user() as home:
+        nothing = without_a_group(home, PYTHONPATH=str(ROOT))
+        with Programs(nothing, tmp_path) as programs:
+            programs(HOLDER, "stock", "orders", script="mill").hears("holds")
+            assert f", called from {tmp_path}/mill.py:" in told(nothing, "stock")
+
+
+def test_a_program_that_is_stopped_is_told_of_all_the_same(group: Cluster, programs: Programs) -> None:
+    program = programs(HOLDER, "stuck", "another")
+    program.hears("holds")
+    program.stop()
+    _, place = why(group.client_environment(), "stuck").splitlines()
+    assert place == SILENT
+
+
+def test_sessions_says_who_is_there(group: Cluster, programs: Programs) -> None:
+    programs(HOLDER, "held", "another", script="holder").hears("holds")
+    done = run(["-m", "dthreading.commands", "sessions"], group.client_environment())
+    assert done.returncode == 0, done.stderr
+    header, *rows = done.stdout.splitlines()
+    assert header.split() == ["SESSION", "PROGRAM", "NAMESPACE", "HERE", "LEASE", "HOLDS", "WAITS", "FOR"]
+    (row,) = [row for row in rows if "holder.py" in row]
+    assert row.split()[-5:] == ["600", "s", "Lock", "held", "-"]
+    asked = run(["-m", "dthreading.commands", "sessions", "--json"], group.client_environment())
+    (session,) = [one for one in json.loads(asked.stdout)["sessions"] if "holder.py" in one["label"]]
+    assert session["holds"] == ["Lock held"]
+    assert session["for_s"] >= 0
+
+
+def release(group: Cluster, *words: str) -> str:
+    done = run(["-m", "dthreading.commands", "release", *words], group.client_environment())
+    assert done.returncode == (0 if "--force" in words else 2)
+    return done.stdout or done.stderr
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+def test_a_lock_is_taken_from_who_does_not_give_it_back(group: Cluster, programs: Programs, kind: str) -> None:
+    """Only that one, and by its fence: its holder's next word is refused, and everything else of his is his."""
+    name = f"taken {kind}"
+    holder = programs(
+        """
+        taken, kept = getattr(threading, sys.argv[1])(name=sys.argv[2]), threading.Lock(name="kept " + sys.argv[1])
+        taken.acquire(), kept.acquire()
+        if sys.argv[1] == "RLock":
+            taken.acquire()
+        say(taken.fence)
+        told()
+        if sys.argv[1] == "RLock":
+            taken.release()
+        try:
+            taken.release()
+        except threading.LockLost:
+            say("lost")
+        kept.release()
+        """,
+        kind,
+        name,
+        script="holder",
+    )
+    fence = int(holder.hears())
+    follower = programs(
+        HOLDER.replace("with threading.Lock", f"with threading.{kind}"), name, "another", script="follower"
+    )
+    group.until(lambda: group.leader().ask("locks", name)[0]["waiting"])
+    assert f"{kind} {name!r} of shop is held by holder.py " in release(group, name)
+    assert f"took {kind} {name!r} of shop from holder.py " in release(group, name, "--force")
+    follower.hears("holds")
+    assert group.leader().ask("locks", name)[0]["fence"] > fence
+    for node in group.nodes:
+        said = f"the lock {name!r} of 'shop' was taken from session "
+        group.until(lambda node=node: said in node.log_text())
+        assert " by force: " in node.log_text()
+    holder.tell()
+    holder.ends(says=("lost",))
+    follower.tell()
+    follower.ends(says=("has both",))
+
+
+def test_a_program_loses_all_that_it_has(group: Cluster, programs: Programs) -> None:
+    """Permits have no fence, so they are taken together with the session, which its program hears at once."""
+    holder = programs(
+        """
+        permits = threading.Semaphore(2, name="permits")
+        permits.acquire(), permits.acquire()
+        say("holds")
+        threading.Event(name="never").wait()
+        """,
+        script="hoarder",
+    )
+    holder.hears("holds")
+    assert "Semaphore 'permits' of shop is no lock: --session takes" in release(group, "permits")
+    (party,) = group.leader().ask("locks", "permits")[0]["holders"]
+    session = str(party["session"])
+    assert "hoarder.py" in release(group, "--session", session)
+    assert "took Semaphore permits from hoarder.py " in release(group, "--session", session, "--force")
+    group.until(lambda: not group.leader().ask("sessions", int(session)))
+    refused = run(["-m", "dthreading.commands", "release", "--session", session, "--force"], group.client_environment())
+    assert refused.returncode == 2
+    assert f"there is no session {session}" in refused.stderr

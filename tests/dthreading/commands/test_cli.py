@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading status` and `dthreading locks` as their users meet them."""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dthreading.wire.auth.keys import make_keys
+from dthreading.wire.messages import Call, Close, Reply, Status
+from tests.cluster import Cluster
+from tests.command_runner import run
+
+
+@pytest.fixture(scope="module")
+def busy() -> Iterator[Cluster]:
+    """A group of three where one client holds a lock and another waits for it."""
+    with Cluster(3) as cluster, cluster.client() as holder, cluster.client() as waiter:
+        holder.open(60_000, label="holder.py on here, pid 1")
+        holder.call(holder.attach("Lock", "orders"), "acquire", True, 1)
+        holder.call(holder.attach("Queue", "work", 0, False), "put", True, b"x", None)
+        waiter.open(60_000, label="waiter\x1b[31m.py")
+        waiter.say(Call(waiter.session, 0, 1, waiter.attach("Lock", "orders"), "acquire", (True, 1), True))
+        assert waiter.expect(Reply).status == Status.PARKED
+        yield cluster
+
+
+def ask(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return run(["-m", "dthreading.commands", *arguments], cluster.client_environment())
+
+
+def test_status_is_a_line_for_each_replica(busy: Cluster) -> None:
+    result = ask(busy, "status")
+    assert result.returncode == 0, result.stderr
+    header, *rows = result.stdout.splitlines()
+    assert header.split()[:4] == ["REPLICA", "ADDRESS", "GROUP", "ROLE"]
+    assert [row.split()[1] for row in rows] == [node.address for node in busy.nodes]
+    assert sorted(row.split()[3] for row in rows) == ["follower", "follower", "leader"]
+
+
+def test_locks_shows_holders_and_waiters_in_order(busy: Cluster) -> None:
+    result = ask(busy, "locks", "orders")
+    assert result.returncode == 0, result.stderr
+    _, held, waiting = result.stdout.splitlines()
+    assert held.split()[:4] == ["Lock", "orders", "test", "fence=1"]
+    assert "holder.py on here, pid 1 (session " in held
+    assert waiting.strip().startswith(r"1. waiter\x1b[31m.py (session "), "a label cannot move the cursor"
+    assert "work" not in result.stdout
+
+
+def test_locks_as_json(busy: Cluster) -> None:
+    objects = json.loads(ask(busy, "locks", "--json").stdout)["objects"]
+    lock = next(known for known in objects if known["name"] == "orders")
+    assert [waiter["label"] for waiter in lock["waiters"]] == ["waiter\x1b[31m.py"]
+    assert {known["kind"] for known in objects} == {"Lock", "Queue"}
+
+
+def test_a_replica_that_is_down_is_named() -> None:
+    with Cluster(3) as cluster:
+        leader = cluster.leader()
+        victim = next(node for node in cluster.nodes if node is not leader)
+        replica = victim.ask("status")["replica"]
+        victim.kill()
+        result = ask(cluster, "status")
+        assert result.returncode == 1
+        assert f"{victim.address} did not answer: Connection refused" in result.stderr
+        (row,) = [row for row in result.stdout.splitlines() if victim.address in row]
+        assert row.split()[0] == str(replica)
+        assert "unreachable" in row
+        answers = json.loads(ask(cluster, "status", "--json").stdout)["replicas"]
+        assert ["error" in answer for answer in answers] == [node is victim for node in cluster.nodes]
+        assert ask(cluster, "locks").returncode == 0
+
+
+def test_objects_that_are_not_listed_are_told_of() -> None:
+    """Nobody should take the thousand that fit an answer for all that there are."""
+    with Cluster(1) as cluster, cluster.client() as client:
+        client.open(60_000)
+        client.call([client.attach("Event", f"event {number}") for number in range(1001)][-1], "is_set")
+        some = ask(cluster, "locks")
+        assert len(some.stdout.splitlines()) == 1 + 1000
+        assert "1000 objects of 1001 are listed" in some.stderr
+        named = ask(cluster, "locks", "event")
+        assert "1000 objects are listed, and no more fit an answer" in named.stderr
+        assert ask(cluster, "locks", "event 10").stderr == ""
+
+
+def test_a_replica_without_a_leader_is_named(tmp_path: Path) -> None:
+    """It answers, and nothing can be decided: that must not look as if all were well."""
+    with Cluster(3, memory=False) as cluster:
+        survivor, *others = cluster.nodes
+        cluster.until(lambda: survivor.ask("status")["applied"])
+        for node in others:
+            node.kill()
+        cluster.until(lambda: survivor.ask("status")["leader"] is None)
+        result = ask(cluster, "status")
+        assert result.returncode == 1
+        assert f"{survivor.address} hears no leader" in result.stderr
+        for command in ("locks", "sessions", f"backup {tmp_path / 'backup'}"):
+            result = ask(cluster, *command.split())
+            assert result.returncode == 0
+            assert f"{survivor.address} hears no leader: this is what it knew last" in result.stderr
+
+
+def test_nobody_there(busy: Cluster, tmp_path: Path) -> None:
+    result = ask(busy, "locks", "--servers", f"unix:{tmp_path}/none")
+    assert result.returncode == 1
+    assert "no replica answered" in result.stderr
+    assert f"unix:{tmp_path}/none did not answer: " in result.stderr, "the reason is what one wants to know"
+    assert run(["-m", "dthreading.commands", "locks", "--servers", "127.0.0.1:x"], {}).returncode == 2
+    assert run(["-m", "dthreading.commands"], {}).returncode == 2
+
+
+def test_an_embedded_group_that_nobody_uses_is_no_failure_to_worry_about(tmp_path: Path) -> None:
+    """It leaves when nobody uses it; that the name of its socket is not there says nothing to who asks then."""
+    for command in ("status", "locks", "members list"):
+        result = run(["-m", "dthreading.commands", *command.split()], {"XDG_STATE_HOME": str(tmp_path)})
+        assert result.returncode == 1
+        assert "the embedded local group does not run now: the next program that needs it starts it" in result.stderr
+        assert "No such file" not in result.stderr
+    assert not list(tmp_path.iterdir()), "asking leaves nothing behind"
+
+
+def test_delete_says_what_it_deleted_and_refuses_what_is_in_use() -> None:
+    """What it refuses is as it was; and whoever asks for a deleted object gets a new one."""
+    with Cluster(1) as cluster:
+        with cluster.client() as client:
+            client.open(60_000, label="holder.py")
+            client.call(client.attach("Lock", "held"), "acquire", True, 1)
+            client.call(client.attach("Event", "seen"), "is_set")
+            client.call(client.attach("Event", "done"), "set")
+            for name, why in ("held", "held by holder.py (session "), ("seen", "a program that runs has it"):
+                refused = ask(cluster, "delete", name)
+                assert refused.returncode == 2
+                assert "' of test is in use (" + why in refused.stderr
+            assert "held" in ask(cluster, "locks").stdout
+            forced = ask(cluster, "delete", "--force", "held")
+            assert (forced.returncode, forced.stdout) == (0, "deleted Lock 'held' of test\n")
+            client.say(Close(client.session))
+        cluster.until(lambda: not cluster.leader().ask("status")["sessions"])
+        assert ask(cluster, "delete", "done", "--namespace", "elsewhere").returncode == 2
+        assert ask(cluster, "delete", "done", "--namespace", "test").stdout == "deleted Event 'done' of test\n"
+        again = ask(cluster, "delete", "done")
+        assert again.returncode == 2
+        assert "there is no object of the name 'done'" in again.stderr
+
+
+def test_delete_asks_which_of_several_is_meant() -> None:
+    """Two projects may have an object of one name."""
+    with Cluster(1) as cluster, cluster.client() as client:
+        client.open(60_000)
+        for namespace in ("shop", "mill"):
+            client.call(client.attach("Event", "orders", namespace=namespace), "set")
+        refused = ask(cluster, "delete", "orders", "--force")
+        assert refused.returncode == 2
+        assert "there are 2 objects of the name 'orders'" in refused.stderr
+        assert ask(cluster, "delete", "orders", "--force", "--namespace", "mill").returncode == 0
+        assert [known["namespace"] for known in cluster.leader().ask("locks")] == ["shop"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["status", "locks", "why a", "sessions", "delete a", "backup none", "members remove 1", "objects list"],
+)
+def test_who_is_refused_is_not_told_that_nobody_answered(command: str, busy: Cluster, tmp_path: Path) -> None:
+    """That would send him to look at networks and firewalls."""
+    make_keys(tmp_path / "another")
+    (tmp_path / "granted").touch(0o600)
+    (tmp_path / "granted").write_text(ask(busy, "grant").stdout)
+    for file, why in ("another", "secret"), ("granted", "the grant"):
+        result = ask(busy, *command.split(), "--secret-file", str(tmp_path / file))
+        assert result.returncode == 1
+        assert why in result.stderr
+        assert not re.search("answer|unreachable", result.stdout + result.stderr)
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        ("why odrers", "did you mean 'orders'?"),
+        ("release ORDERS", "did you mean 'orders'?"),
+        ("delete wo", "did you mean 'work'?"),
+        ("locks oders", "no objects whose name contains 'oders'; did you mean 'orders'?"),
+        ("why orders --namespace tset", "in 'tset', but in: test"),
+        ("why xyz", "`dthreading locks` shows those that there are"),
+        ("docs erors", "did you mean 'errors'?"),
+    ],
+)
+def test_a_name_that_is_not_there_is_answered_with_the_nearest(command: str, said: str, busy: Cluster) -> None:
+    result = ask(busy, *command.split())
+    assert said in result.stdout + result.stderr
+
+
+def test_a_member_has_one_name_however_it_is_typed() -> None:
+    with Cluster(3) as cluster:
+        victim = next(node for node in cluster.nodes if node is not cluster.leader())
+        victim.kill()
+        spelt = cluster.servers.replace("127.0.0.1", "localhost")
+        status = ask(cluster, "status", "--servers", spelt)
+        assert f"{victim.address} did not answer" in status.stderr
+        assert "localhost" not in status.stdout
+        removed = ask(cluster, "members", "remove", victim.address.replace("127.0.0.1", "localhost"))
+        assert removed.returncode == 0, removed.stderr
+        assert victim.address not in ask(cluster, "members", "list").stdout
+        assert ask(cluster, "members", "remove", "127.0.0.1").returncode == 2, "two are there"
+
+
+def test_a_folder_gets_a_new_backup_each_time(busy: Cluster, tmp_path: Path) -> None:
+    written = {json.loads(ask(busy, "backup", "--json", f"{tmp_path}{end}").stdout)["file"] for end in ("", "/")}
+    assert len(written) == 2
+    assert written == set(map(str, tmp_path.iterdir()))
+    nowhere = ask(busy, "backup", f"{tmp_path}/unmounted/")
+    assert (nowhere.returncode, "No such file or directory" in nowhere.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(("days", "times"), [(3, 1), (30, 0)])
+def test_the_end_of_a_grant_is_announced(days: int, times: int, busy: Cluster, tmp_path: Path) -> None:
+    until = str(dt.datetime.now(dt.UTC).date() + dt.timedelta(days))
+    (tmp_path / "grant").touch(0o600)
+    (tmp_path / "grant").write_text(ask(busy, "grant", "--role", "operator", "--id", "7", "--until", until).stdout)
+    environment = busy.client_environment(DTHREADING_SECRET_FILE=str(tmp_path / "grant"))
+    for words in (
+        ["-m", "dthreading.commands", "locks"],
+        ["-c", "import dthreading; dthreading.Lock(name='a').locked()"],
+    ):
+        result = run(words, environment)
+        assert result.returncode == 0
+        assert min(result.stderr.count(f"the grant 7 ends on {until}"), 1) == times
+    if times:
+        command = [sys.executable, "-c", "import dthreading; dthreading.Lock(name='a').locked(); input()"]
+        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
+            busy.until(lambda: any(f"the grant 7 ends on {until}" in node.log_text() for node in busy.nodes))

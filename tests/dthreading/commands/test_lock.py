@@ -1,0 +1,206 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading lock` as cron and deploy scripts meet it."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dthreading._system import processes
+from dthreading.wire.auth.keys import make_keys
+from tests.cluster import ROOT, Cluster
+from tests.command_runner import TIMEOUT_S, run
+from tests.system.programs import home_of_a_user, without_a_group
+
+HOLDS = 'echo "has ${DTHREADING_FENCE-no fence}"; read line'
+"""Until it is told a line."""
+
+Start = Callable[..., subprocess.Popen[str]]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, memory=True) as one:
+        yield one
+
+
+@pytest.fixture
+def start(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Start]:
+    """Starts `dthreading lock` with a shell's script, in a namespace of the test's own."""
+    started: list[subprocess.Popen[str]] = []
+    usual = cluster.client_environment(DTHREADING_LEASE="120", DTHREADING_NAMESPACE=request.node.name)
+
+    def lock(words: str, script: str = HOLDS, *, before: tuple[str, ...] = (), **more: Any) -> subprocess.Popen[str]:
+        command = [*before, sys.executable, "-m", "dthreading.commands", "lock", *words.split()]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        more = {"env": usual, "cwd": ROOT, "text": True, "start_new_session": True, **pipes, **more}
+        started.append(subprocess.Popen([*command, "--", "sh", "-c", script], **more))
+        return started[-1]
+
+    yield lock
+    for process in started:
+        with process:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def hears(process: subprocess.Popen[str]) -> str:
+    assert process.stdout is not None
+    return process.stdout.readline().strip()
+
+
+def ends(process: subprocess.Popen[str], line: str = "\n") -> tuple[int, str]:
+    """Its status and complaints, once all that it has started have ended."""
+    _, said = process.communicate(line, TIMEOUT_S)
+    return process.returncode, said
+
+
+def typed(cluster: Cluster, *words: str) -> subprocess.CompletedProcess[str]:
+    return run(["-m", "dthreading.commands", *words], cluster.client_environment(DTHREADING_LEASE="120"))
+
+
+def known(cluster: Cluster, name: str) -> dict[str, Any]:
+    (found,) = cluster.leader().ask("locks", name)
+    return found
+
+
+def test_one_after_the_other_with_fences_that_grow(start: Start, cluster: Cluster) -> None:
+    first = start("line")
+    fence = int(hears(first).split()[1])
+    assert "is held by lock -- sh " in typed(cluster, "why", "line").stdout
+    for words in "--no-wait line", "line --wait 0.05":
+        assert ends(start(words, "echo ran >&2")) == (
+            75,
+            "dthreading: 'line' is taken; `dthreading why` says by whom\n",
+        )
+    leaves, second = start("line", "echo ran >&2"), start("line --wait inf")
+    cluster.until(lambda: known(cluster, "line")["waiting"] == 2)
+    leaves.terminate()
+    assert ends(leaves) == (143, "")
+    assert ends(first) == (0, "")
+    assert int(hears(second).split()[1]) > fence
+    assert ends(second) == (0, "")
+
+
+def test_shared_lets_so_many_in(start: Start) -> None:
+    both = [start("--shared 2 room"), start("--shared 2 room")]
+    assert [hears(process) for process in both] == ["has no fence"] * 2
+    assert ends(start("--shared 2 --no-wait room"))[0] == 75
+    assert ends(start("--shared 3 room"))[0] == ends(start("room"))[0] == 2
+    assert ends(both[0]) == (0, "")
+    assert ends(start("--shared 2 --no-wait room")) == (0, "")
+
+
+def test_the_command_has_its_words_descriptors_and_status(start: Start, cluster: Cluster, tmp_path: Path) -> None:
+    assert typed(cluster, "lock", "a", "--", "echo", "--", "--wait", "-h").stdout == "-- --wait -h\n"
+    with (tmp_path / "given").open("w") as given:
+        script = f"echo here > /dev/fd/{given.fileno()}; exit 7"
+        assert ends(start("a", script, pass_fds=[given.fileno()])) == (7, "")
+    assert (tmp_path / "given").read_text() == "here\n"
+    assert ends(start("a", "kill -KILL $$")) == (137, "")
+    for program, status in (tmp_path / "none", 127), (tmp_path / "given", 126):
+        assert typed(cluster, "lock", "--no-wait", "a", "--", str(program)).returncode == status
+
+
+@pytest.mark.parametrize("words", ["a", "a --", "a --wait -1 -- true", "a --wait nan -- true", "a --shared 0 -- true"])
+def test_bad_arguments_run_nothing(words: str, cluster: Cluster) -> None:
+    result = typed(cluster, "lock", *words.split())
+    assert result.returncode == 2
+    assert "Traceback" not in result.stderr
+
+
+def test_a_group_that_is_away_or_refuses_is_not_a_lock_that_is_taken(
+    start: Start, cluster: Cluster, tmp_path: Path
+) -> None:
+    """A cron job that takes the one for the other never runs, and nobody hears of it."""
+    make_keys(tmp_path / "another")
+    assert ends(start(f"a --secret-file {tmp_path}/another"))[0] == 69
+    hasty = cluster.client_environment(DTHREADING_LEASE="0.5", DTHREADING_PATIENCE="0.1")
+    for waiting in "--no-wait", "--wait 0.1":
+        assert ends(start(f"a {waiting} --servers unix:{tmp_path}/none", env=hasty))[0] == 69
+
+
+@pytest.mark.parametrize("name", ["TERM", "INT", "HUP", "USR1"])
+def test_signals_are_the_commands_and_the_lock_stays(name: str, start: Start, cluster: Cluster) -> None:
+    script = f"trap 'echo heard; read line; exit 3' {name}; echo has; while :; do sleep 0.05; done"
+    holder = start(name, script, before=("env", "--default-signal"))
+    assert hears(holder) == "has"
+    holder.send_signal(getattr(signal, f"SIG{name}"))
+    assert hears(holder) == "heard"
+    assert known(cluster, name)["holders"]
+    assert ends(holder) == (3, "")
+
+
+def test_what_nohup_ignores_stays_ignored(start: Start) -> None:
+    assert ends(start("a", "kill -HUP $PPID $$", before=("nohup",))) == (0, "")
+
+
+def test_ctrl_c_at_a_terminal_ends_both_so_that_a_script_ends_too(start: Start) -> None:
+    ours, theirs = pty.openpty()
+    with os.fdopen(ours, "wb", buffering=0) as keys, os.fdopen(theirs, "rb") as terminal:
+        before = ("env", "--default-signal", "setsid", "--ctty")
+        holder = start("a", before=before, stdin=terminal, start_new_session=False)
+        assert hears(holder).startswith("has")
+        keys.write(b"\x03")
+        assert holder.wait(TIMEOUT_S) == -signal.SIGINT
+    assert ends(start("--no-wait a")) == (0, "")
+
+
+FAMILY = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait"
+"""A script that SIGTERM ends, with a child that ignores it."""
+
+
+@pytest.mark.parametrize("how", ["release", "delete", "session", "killed"])
+def test_who_loses_the_lock_is_stopped_with_all_that_he_has_started(how: str, start: Start, cluster: Cluster) -> None:
+    name = f"lost by {how}".replace(" ", "-")
+    holder = start(f"{name} --kill-after 1", FAMILY)
+    child = str(processes.find(int(hears(holder))))
+    if how == "killed":
+        holder.kill()
+    else:
+        session = str(known(cluster, name)["holders"][0]["session"])
+        words = ("release", "--session", session) if how == "session" else (how, name)
+        assert typed(cluster, *words, "--force").returncode == 0
+    status, said = ends(holder)
+    assert (status, "is lost" in said) == ((-signal.SIGKILL, False) if how == "killed" else (70, True))
+    cluster.until(lambda: not processes.is_alive(child))
+
+
+def test_an_outage_of_a_lease_stops_the_command_with_sigterm_first(start: Start) -> None:
+    with Cluster(1, memory=True) as own:
+        script = "trap 'echo term; exit' TERM; echo has; while :; do sleep 0.05; done"
+        holder = start("a --kill-after inf", script, env=own.client_environment(DTHREADING_LEASE="5"))
+        assert hears(holder) == "has"
+        own.kill()
+        assert hears(holder) == "term"
+        assert ends(holder)[0] == 70
+
+
+def test_keep_running_only_says_it(start: Start, cluster: Cluster) -> None:
+    holder = start("--keep-running kept", f"{HOLDS}; exit 4")
+    hears(holder)
+    assert typed(cluster, "release", "--force", "kept").returncode == 0
+    assert holder.stderr is not None
+    assert "'kept' is lost: an operator has taken it" in holder.stderr.readline()
+    assert ends(holder)[0] == 4
+
+
+def test_with_nothing_configured_it_is_the_lock_of_the_folders_programs(start: Start, tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").touch()
+    (tmp_path / "job.py").write_text("import dthreading; print(dthreading.Lock(name='a').locked())")
+    (tmp_path / "below").mkdir()
+    with home_of_a_user() as home:
+        environment = without_a_group(home, DTHREADING_LEASE="120")
+        holder = start("a", env=environment, cwd=tmp_path / "below")
+        hears(holder)
+        job = subprocess.run([sys.executable, tmp_path / "job.py"], env=environment, capture_output=True, check=True)
+        assert job.stdout == b"True\n"
+        assert ends(holder) == (0, "")

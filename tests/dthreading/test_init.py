@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`import dthreading as threading`: every public name is there, ours where they distribute, the stdlib's elsewhere."""
+
+import copy
+import pickle
+import queue as standard_queue
+import subprocess
+import sys
+import textwrap
+import threading
+from unittest import mock
+
+import cloudpickle
+import pytest
+
+import dthreading
+import dthreading.queue
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+OURS = {"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event", "Barrier"}
+
+
+@pytest.mark.parametrize("name", threading.__all__)
+def test_every_public_name_of_threading_is_there(name):
+    """The very same object, but for the seven that distribute: `except` and `isinstance` work across modules."""
+    assert name in dthreading.__all__
+    assert (getattr(dthreading, name) is getattr(threading, name)) == (name not in OURS)
+
+
+@pytest.mark.parametrize("name", standard_queue.__all__)
+def test_every_public_name_of_queue_is_there(name):
+    assert name in dthreading.queue.__all__
+    assert hasattr(dthreading.queue, name)
+
+
+def test_star_import():
+    """All that `__all__` promises exists, once."""
+    namespace = {}
+    exec("from dthreading import *", namespace)
+    assert set(dthreading.__all__) <= set(namespace)
+    assert len(dthreading.__all__) == len(set(dthreading.__all__))
+
+
+def test_names_below_the_surface_are_the_standard_librarys():
+    """Old spellings and private helpers that programs use anyway; a name that nobody has is an AttributeError."""
+    assert dthreading._DummyThread is threading._DummyThread
+    assert dthreading.currentThread is threading.currentThread
+    with pytest.raises(AttributeError, match="no_such_name"):
+        _ = dthreading.no_such_name
+    assert not hasattr(dthreading, "__no_such_name__")
+
+
+def test_the_hook_for_uncaught_exceptions_is_set_where_it_works(monkeypatch):
+    """`threading.excepthook = report` must reach the interpreter, which reads it from the real module."""
+    monkeypatch.setattr(threading, "excepthook", threading.excepthook)
+    seen = []
+    dthreading.excepthook = seen.append
+    assert dthreading.excepthook is threading.excepthook
+    thread = dthreading.Thread(target=lambda: 1 / 0)
+    thread.start()
+    thread.join()
+    assert seen[0].exc_type is ZeroDivisionError
+
+
+def test_the_hook_can_be_patched(monkeypatch):
+    """`mock.patch` sets it, and puts back the one that was there, whoever had set that."""
+    monkeypatch.setattr(threading, "excepthook", print)
+    with mock.patch.object(dthreading, "excepthook") as hook:
+        assert threading.excepthook is hook
+        thread = dthreading.Thread(target=lambda: 1 / 0)
+        thread.start()
+        thread.join()
+    assert hook.call_args.args[0].exc_type is ZeroDivisionError
+    assert threading.excepthook is print
+    with mock.patch("dthreading.excepthook", repr):
+        assert threading.excepthook is repr
+    assert dthreading.excepthook is print
+
+
+@pytest.mark.parametrize("name", ["Lock", "get_ident", "_shutdown", *sorted(set(threading.__all__) - {"excepthook"})])
+def test_every_other_name_can_be_patched_as_well(name):
+    """In this module: the real one is everybody's."""
+    before = getattr(dthreading, name), getattr(threading, name)
+    with mock.patch.object(dthreading, name, "patched"):
+        assert getattr(dthreading, name) == "patched"
+        assert getattr(threading, name) is before[1]
+    assert (getattr(dthreading, name), getattr(threading, name)) == before
+
+
+def test_functions_that_mention_the_modules_travel_by_value():
+    """As Dask, Ray, Spark and joblib send what was typed into a script or notebook: by cloudpickle."""
+    namespace = {"__name__": "__main__"}
+    source = """
+        import dthreading as threading
+        import dthreading.queue as queue
+        from dthreading import queue as same
+
+        class Task(threading.Thread):
+            items: queue.Queue[int]
+
+        def task():
+            assert same is queue
+            return threading.Lock, threading.get_ident(), queue.Empty, Task
+    """
+    exec(textwrap.dedent(source), namespace)
+    lock, ident, empty, task = pickle.loads(cloudpickle.dumps(namespace["task"]))()
+    assert (lock, ident, empty) == (dthreading.Lock, threading.get_ident(), standard_queue.Empty)
+    assert issubclass(task, threading.Thread)
+
+
+def test_the_module_itself_travels_by_name():
+    assert pickle.loads(pickle.dumps(dthreading)) is dthreading
+    assert copy.deepcopy(dthreading) is dthreading
+
+
+def test_the_real_modules_stay_where_they_are():
+    """logging, concurrent.futures and our own client need them."""
+    assert sys.modules["threading"] is threading
+    assert sys.modules["queue"] is standard_queue
+    assert threading.Lock is not dthreading.Lock
+
+
+@pytest.mark.parametrize("name", sorted(OURS))
+def test_their_home_is_the_package(name):
+    """In reprs and in pickles."""
+    assert getattr(dthreading, name).__module__ == "dthreading"
+
+
+LIGHT = {
+    "__future__", "fcntl", "select", "dthreading", "dthreading._moved", "dthreading._system", "dthreading._system.os_calls",
+    "dthreading.errors", "dthreading._system.start_directory", "dthreading._system.platforms",
+}  # fmt: skip
+"""What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
+
+HEAVY = {"asyncio", "dataclasses", "inspect", "multiprocessing", "secrets", "ssl", "subprocess", "tempfile"}
+"""What a first lock brings none of, either."""
+
+
+def test_an_import_is_light():
+    """All else comes with the first name that needs it. Counted in modules, which are the same on every machine."""
+    ask = """
+        import sys, contextlib, functools, importlib, queue, threading, warnings
+        before = {*sys.modules}
+        import dthreading
+        print(*{*sys.modules} - before)
+        before = {*sys.modules}
+        dthreading.Lock
+        print(*{*sys.modules} - before)
+    """
+    command = [sys.executable, "-I", "-S", "-c", f"import sys; sys.path += {sys.path!r}\n{textwrap.dedent(ask)}"]
+    first, second = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+    assert {*first.split()} <= LIGHT
+    assert not {*second.split()} & HEAVY
+
+
+def test_where_a_program_was_started_is_known_before_its_first_lock(tmp_path):
+    """It may go elsewhere in between: what was typed in belongs to the folder that it was started in."""
+    ask = "import dthreading, os; os.chdir('/'); print(dthreading._client.settings.projects.STARTED_IN)"
+    command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{ask}"]
+    done = subprocess.run(command, check=True, capture_output=True, text=True, cwd=tmp_path)
+    assert done.stdout.strip() == str(tmp_path)
+
+
+def test_clocks_are_those_of_the_import():
+    """A test may stop them before it makes its first lock, whose lease must go on."""
+    ask = """
+        import dthreading, time
+        time.monotonic = time.sleep = None
+        dthreading.Lock()
+        from dthreading._system.os_calls import monotonic
+        print(monotonic() > 0)
+    """
+    command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{textwrap.dedent(ask)}"]
+    assert subprocess.run(command, check=True, capture_output=True, text=True).stdout == "True\n"
+
+
+def test_all_that_a_lock_needs_comes_with_its_class(tmp_path):
+    """Whoever changes the root folder afterwards finds no module any more, and has private and shared locks."""
+    program = textwrap.dedent(
+        """
+        import sys
+        from dthreading import Lock
+        sys.path.clear()
+        sys.meta_path.clear()
+        def main():
+            with Lock():
+                print("private")
+            print(Lock(name="orders").acquire(timeout=0.001))
+        main()
+        """
+    )
+    nobody = {"DTHREADING_SERVERS": f"unix:{tmp_path / 'nobody'}", "DTHREADING_PATIENCE": "0.01"}
+    environment = {**nobody, "DTHREADING_NAMING": "auto", "PYTHONPATH": ":".join(sys.path)}
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, check=True, capture_output=True, text=True, env=environment)
+    assert done.stdout.split() == ["private", "False"], done.stderr

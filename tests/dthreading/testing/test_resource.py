@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A resource that checks fences, and one that cannot: what was lost shows in the end."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dthreading.testing.resource import Outdated, Resource
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Resource:
+    return Resource(tmp_path / "balance", 100)
+
+
+def test_who_comes_with_an_older_grant_is_refused(store: Resource) -> None:
+    assert store.read(5, who="a") == 100
+    assert store.read(6, who="b") == 100  # from here on nobody with 5 may write, though b has written nothing yet
+    with pytest.raises(Outdated, match="balance: grant 5 is out of date, 6 was here"):
+        store.write(90, 5, who="a")
+    store.write(120, 6, who="b")
+    assert (store.read(), store.writes, store.refused) == (120, 1, 1)
+    store.check()
+
+
+def test_without_fences_a_lost_write_is_found_afterwards(store: Resource) -> None:
+    for who in "ab":
+        assert store.read(who=who) == 100
+    store.write(110, who="a")
+    store.write(120, who="b")
+    with pytest.raises(AssertionError, match="b wrote 120 over 110 of a, which it had never seen"):
+        store.check()
+
+
+def test_a_read_without_the_fence_is_no_better(store: Resource) -> None:
+    assert store.read(who="b") == 100
+    store.write(110, 5, who="a")
+    store.write(120, 6, who="b")
+    with pytest.raises(AssertionError, match="b wrote 120"):
+        store.check()
+
+
+def test_who_has_a_new_grant_may_write_without_having_read(store: Resource) -> None:
+    for fence, who in enumerate("aba", 1):
+        store.write(fence, fence, who=who)
+    store.check()
+
+
+def test_processes_share_it_and_who_is_killed_or_stopped_keeps_nobody_out(store: Resource) -> None:
+    program = f"""
+import os, signal
+from dthreading.testing.resource import Resource
+store = Resource({str(store.path)!r}, 100)
+for _ in range(50):
+    store.write(store.read() + 1)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+    done = subprocess.run([sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(ROOT)}, check=False)
+    assert done.returncode == -9
+    assert (store.read(), store.writes) == (150, 50)
+    store.check()
+
+
+def test_a_forked_child_gets_its_own_answers(tmp_path: Path) -> None:
+    """The child's write is refused. It lands after the parent's read, before that looks for its answer."""
+    program = f"""
+import os
+from dthreading.testing.resource import Resource
+store = Resource({str(tmp_path / "balance")!r}, 100)
+wait, go = os.pipe()
+if not (child := os.fork()):
+    os.read(wait, 1)
+    try:
+        store.write(90, 5)
+    finally:
+        os._exit(0)
+def then_the_child(file, data, write=os.write):
+    write(file, data)
+    write(go, b".")
+    os.waitpid(child, 0)
+os.write = then_the_child
+assert store.read(6) == 100
+assert store.readers() == {{os.getpid(): True, child: False}}
+"""
+    subprocess.run([sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(ROOT)}, check=True)

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Bugs that consensus must not have, each with a small scope that finds it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.faults.model_check.mutation import Bug
+from tests.faults.model_check.paxos.definitions import Scope
+
+_PLAIN = Scope(ballots=2, slots=1, catching_up=False)
+_COMMANDS = Scope(ballots=2, slots=2, catching_up=False)
+_SLOW = Scope(ballots=1, slots=1, slow_disk=True, beats=1, standing=(1,), catching_up=False)
+_GROWS = Scope(replicas=3, members=(1, 2), changes=((1, 2, 3),), ballots=2, slots=2, standing=(1, 2))
+_SHRINKS = Scope(replicas=3, changes=((1, 2),), ballots=2, slots=3, standing=(1,))
+_REPLACES = Scope(replicas=3, members=(1, 2), changes=((2, 3),), ballots=2, slots=2, standing=(1, 2))
+_TWO_OF_ONE = Scope(replicas=2, members=(1,), changes=((1, 2),), ballots=3, slots=3)
+
+BUGS: Final = (
+    Bug(
+        "phase 1 takes the first value that it hears of",
+        "replicas/paxos Candidacy.find",
+        {"false": "ballot best"},
+        Scope(ballots=3, slots=1, catching_up=False),
+    ),
+    Bug("a promise is not persisted", "replicas/paxos Acceptor.promise", {"skips": "unsealed"}, _PLAIN),
+    Bug(
+        "a promise is answered before it is durable",
+        "replicas/paxos Paxos.on_prepare",
+        {"confuses": "send_after_sync with send_now"},
+        _SLOW,
+    ),
+    Bug("an acceptor accepts below its promise", "replicas/paxos Paxos.on_accept", {"false": "promised"}, _PLAIN),
+    Bug(
+        "a quorum is half of the members",
+        "replicas/paxos Configuration.quorum",
+        {"returns": "len(self.members) // 2"},
+        _PLAIN,
+    ),
+    Bug(
+        "acknowledgements are counted, not acceptors",
+        "replicas/paxos Leadership.accepted",
+        {"replaces": "followers source: follower = min(self.followers.values(), key=lambda each: each.acked)"},
+        _SLOW,
+    ),
+    Bug(
+        "a leader counts itself before its own sync",
+        "replicas/paxos Leadership.chosen",
+        {"returns": "min(self.last, self._quorum_of(self.last, [one.acked for one in self.followers.values()]))"},
+        _SLOW,
+    ),
+    Bug(
+        "a heartbeat's answer claims what is not on disk yet",
+        "replicas/paxos Following.answers",
+        {"confuses": "upto with received"},
+        _SLOW,
+    ),
+    Bug(
+        "a leader serves before its LEADS is chosen",
+        "replicas/paxos Paxos.ready",
+        {"confuses": "chosen with last"},
+        _PLAIN,
+    ),
+    Bug(
+        "a candidate forgets what it has accepted itself",
+        "replicas/paxos Candidacy.recovered",
+        {"skips": "find"},
+        _PLAIN,
+    ),
+    Bug(
+        "a follower takes the leader's floor for what it accepted under another ballot",
+        "replicas/paxos Following.held",
+        {"returns": "0 if self.received is None else min(self._acceptor.log.last, self.commit)"},
+        Scope(ballots=3, slots=2, catching_up=False),
+    ),
+    Bug(
+        "what was accepted under an older ballot counts under the new one",
+        "replicas/paxos Following.accepted_before",
+        {"true": "ballot"},
+        _COMMANDS,
+    ),
+    Bug(
+        "a follower accepts on top of a suffix that was never chosen",
+        "replicas/paxos Following.join",
+        {"confuses": "chosen with last", "replaces": "accepted_before: self.received = self._acceptor.log.last"},
+        Scope(ballots=3, slots=2, catching_up=False),
+    ),
+    Bug(
+        "a change of members rules before it is chosen",
+        "replicas/paxos Paxos.reconfigure",
+        {
+            "replaces": "propose: leadership.propose(int(EntryKind.CONFIGURATION), "
+            "encode_configuration(configuration)); "
+            "leadership.configuration = self.configuration = configuration; return leadership.last"
+        },
+        _SHRINKS,
+    ),
+    Bug(
+        "a leader proposes past its change of members",
+        "replicas/paxos Paxos.reconfigure",
+        {
+            "replaces": "propose: return leadership.propose(int(EntryKind.CONFIGURATION), "
+            "encode_configuration(configuration))"
+        },
+        _SHRINKS,
+    ),
+    Bug(
+        "a new leader proposes past a change of members that it found",
+        "replicas/paxos Paxos.become_leader",
+        {"skips": "barrier slot"},
+        _GROWS,
+    ),
+    Bug(
+        "a leader goes on in a new epoch without phase 1",
+        "replicas/paxos Paxos.enter_epoch",
+        {
+            "replaces": "prepare: new = self._leadership = Leadership(self._acceptor, self.replica, "
+            "self.configuration, "
+            "self._now_ms); new.leads_slot = new.propose(int(EntryKind.LEADS), encode_ballot(new.ballot))"
+        },
+        _TWO_OF_ONE,
+    ),
+    Bug(
+        "in a new epoch, phase 1 counts a quorum of the old one's size",
+        "replicas/paxos Candidacy.complete",
+        {"replaces": "configuration: quorum = self.configuration.quorum - (self.configuration.epoch > 1)"},
+        _TWO_OF_ONE,
+    ),
+    Bug(
+        "in a new epoch, phase 2 counts a quorum of the old one's size",
+        "replicas/paxos Leadership.quorum_of",
+        {"returns": "sorted([own, *others])[-self._quorum + (self.configuration.epoch > 1)]"},
+        _TWO_OF_ONE,
+    ),
+    Bug(
+        "a candidate whose epoch ended goes on with the votes of the old one",
+        "replicas/paxos Paxos.enter_epoch",
+        {"false": "candidacy"},
+        _REPLACES,
+    ),
+    Bug(
+        "a learner's acknowledgement counts",
+        "replicas/paxos Leadership.__init__",
+        {
+            "replaces": "followers: self.followers = {one: Follower(self.base, now_ms) for one in (1, 2, 3) if one != "
+            "replica}"
+        },
+        _GROWS,
+    ),
+    Bug("a leader that is removed leads on", "replicas/paxos Paxos.enter_epoch", {"skips": "step_down"}, _REPLACES),
+)

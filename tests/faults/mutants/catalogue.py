@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The deliberate bugs, as they stand in bugs/*.toml: each names a function of the product, and what it does wrong.
+
+Each file of bugs/ is an area, and each of its tables a bug, under the name by which recorded.json knows it:
+
+    wrong      what goes wrong, in a sentence
+    function   "replicas/paxos Leadership.chosen": the folder, and the function, with its class where that helps
+    skips, true, false, confuses, replaces, returns
+               exactly one of them: the fault, as faults.py describes it
+    unit       where there is one: one case of a test, as pytest is told of it, that fails with this bug
+
+So lines may be rewritten, and functions may move between the files of a folder, without a change here.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import re
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from tests.faults.mutants.mutations import FAULTS, Function
+
+ROOT: Final = Path(__file__).resolve().parents[3]
+BUGS: Final = Path(__file__).resolve().parent / "bugs"
+
+SIMULATIONS: Final = {
+    "paxos": ("consensus", "group"),
+    "storage": ("storage", "group"),
+    "members": ("members",),
+    "classes": ("classes",),
+    "coroutines": ("coroutines",),
+    "read_write": ("read-write",),
+    "deadlocks": ("deadlocks",),
+    "database": ("database",),
+    "keeping": ("keeping",),
+    "endings": ("programs",),
+    "transport": ("guests",),
+    "naming": (),  # no world has name servers
+    "private": (),  # whatever simulated clients have is the group's
+    "page": (),  # no world has browsers
+}
+"""Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
+
+
+class DoesNotApplyError(Exception):
+    """The product has no such function any more, or several, or the fault finds nothing in it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bug:
+    """One deliberate bug."""
+
+    name: str
+    area: str
+    wrong: str
+    function: str
+    fault: tuple[str, str]
+    """A key of FAULTS, and what it is given."""
+    unit: str = ""
+    """A test that catches it, whether a world does or not; "" where none is known. See units.py."""
+
+    @property
+    def simulations(self) -> tuple[str, ...]:
+        """Where it is looked for, in that order."""
+        return SIMULATIONS.get(self.area, ("group",))
+
+    def module(self) -> tuple[Path, ast.Module]:
+        """The file that has the function, and its code with the bug in it."""
+        trees: dict[Path, ast.Module] = {}
+        path, _ = spoil(self.name, trees, self.function, *self.fault)
+        return path, trees[path]
+
+
+def spoil(bug: str, trees: dict[Path, ast.Module], function: str, fault: str, given: str) -> tuple[Path, Function]:
+    """Makes a function wrong, in the tree of its file. `trees` has what was read so far, so that faults add up."""
+    folder, name = function.split()
+    owner, _, short = name.rpartition(".")
+    definition = re.compile(rf"def _*{short}\b")
+    found = []
+    for path, source in _sources(folder).items():
+        if definition.search(source):
+            tree = trees.setdefault(path, ast.parse(source))
+            found += [(path, one) for one in _functions(tree, owner, short) if FAULTS[fault](one, given)]
+    if len(found) != 1:
+        raise DoesNotApplyError(
+            f"the bug {bug!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
+            f" and have a place for `{fault} = {given!r}`"
+        )
+    ast.fix_missing_locations(found[0][1])
+    return found[0]
+
+
+@functools.cache
+def _sources(folder: str) -> dict[Path, str]:
+    return {path: path.read_text(encoding="utf-8") for path in sorted((ROOT / folder).rglob("*.py"))}
+
+
+def _functions(scope: ast.Module | ast.ClassDef, owner: str, name: str) -> Iterator[Function]:
+    for node in scope.body:
+        if isinstance(node, ast.ClassDef) and owner in {"", node.name.lstrip("_")}:
+            yield from _functions(node, "", name)
+        elif isinstance(node, Function) and not owner and name in {node.name, node.name.lstrip("_")}:
+            yield node
+
+
+def load() -> dict[str, Bug]:
+    """All bugs by name, area by area."""
+    bugs: dict[str, Bug] = {}
+    for path in sorted(BUGS.glob("*.toml")):
+        for name, table in tomllib.loads(path.read_text(encoding="utf-8")).items():
+            assert name not in bugs, f"two bugs are called {name!r}"
+            (fault,) = [(key, table.pop(key)) for key in FAULTS if key in table]
+            bugs[name] = Bug(name, path.stem, fault=fault, **table)
+    return bugs

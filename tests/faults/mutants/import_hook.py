@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Plants a bug in this process: the module that it changes is compiled from changed code when it is imported.
+
+Nothing is written, so any number of bugs run side by side on one tree, while somebody edits it.
+"""
+
+from __future__ import annotations
+
+import ast
+import importlib.abc
+import importlib.machinery
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Final
+
+from tests.faults.mutants.catalogue import ROOT, Bug
+
+PLANTED: Final = " with the bug "
+"""In the file names of changed modules, for tracebacks; before it stands the file that was changed."""
+
+
+class Planter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    """Finds and loads these modules, before anybody else is asked for them."""
+
+    def __init__(self, name: str, modules: Mapping[Path, ast.Module]) -> None:
+        self._code: dict[str, CodeType] = {}
+        self._files: dict[str, str] = {}
+        self.unplanted: set[str] = set()
+        """Those that nobody has imported yet."""
+        for path, tree in modules.items():
+            module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
+            assert module not in sys.modules, f"{module} is imported already, without its bug"
+            self._files[module] = str(path)
+            self._code[module] = compile(tree, f"{path}{PLANTED}{name}", "exec")
+            self.unplanted.add(module)
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> importlib.machinery.ModuleSpec | None:
+        if fullname not in self._code:
+            return None
+        return importlib.machinery.ModuleSpec(fullname, self, origin=self._files[fullname])
+
+    def exec_module(self, module: ModuleType) -> None:
+        module.__file__ = self._files[module.__name__]
+        exec(self._code[module.__name__], module.__dict__)
+        self.unplanted.discard(module.__name__)
+
+
+def plant(bug: Bug) -> Planter:
+    """From now on the product has this bug, in this process."""
+    return _install(Planter(bug.name, dict([bug.module()])))
+
+
+def plant_nothing(bugs: Sequence[Bug]) -> Planter:
+    """Loads the modules that these bugs would change in the same way, and as they are."""
+    paths = {bug.module()[0] for bug in bugs}
+    return _install(Planter("control", {path: ast.parse(path.read_bytes()) for path in paths}))
+
+
+def _install(planter: Planter) -> Planter:
+    sys.meta_path.insert(0, planter)
+    return planter

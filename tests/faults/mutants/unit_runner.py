@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs tests with bugs planted, each in a process of its own: `python -m tests.faults.mutants.unit_runner BUG=TEST ...`.
+
+A TEST is what pytest is told of: a file, a folder or one test, several with commas between. For each pair a line of
+JSON says which test failed first, if one did. With `--control` all tests run together, with the same modules planted
+as they are, without the bugs: a test that looks at the product's files by their names, or that fails by itself, fails
+then too, and catches nothing. A bug that names what the product does not know (any more) catches nothing either.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import hypothesis  # noqa: F401 - with pytest itself, what is most of a short test's time: once, before they are forked
+import pytest
+
+from tests.faults.mutants.catalogue import load
+from tests.faults.mutants.import_hook import PLANTED, Planter, plant, plant_nothing
+from tests.faults.mutants.search import Outcome
+
+TEST_S = 60
+"""After so long a test hangs, which it does not without the bug."""
+
+
+IMPORTED_BEFORE = "ignore:Module already imported so cannot be rewritten:pytest.PytestAssertRewriteWarning"
+
+
+class FirstFailure:
+    """Notes which test failed first, how many ran, and whether a failure is the bug's own."""
+
+    def __init__(self) -> None:
+        self.test: str | None = None
+        self.broken: str | None = None
+        self.ran = 0
+
+    def pytest_exception_interact(self, call: Any, report: Any) -> None:
+        """A test, or the import of its file, has raised."""
+        error = call.excinfo.value
+        frames = traceback.extract_tb(error.__traceback__)
+        if isinstance(error, NameError | AttributeError) and frames and PLANTED in frames[-1].filename:
+            self.broken = f"{type(error).__name__}: {error}"
+        self.test = self.test or report.nodeid
+
+    def pytest_runtest_logreport(self, report: Any) -> None:
+        self.ran += report.when == "call"
+        if report.failed:
+            self.test = self.test or report.nodeid
+
+
+def run(name: str, planter: Planter, tests: Sequence[str]) -> Outcome:
+    """In this process, which nobody uses for anything else."""
+    seen = FirstFailure()
+    options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "-W", IMPORTED_BEFORE]
+    code = pytest.main([*options, *tests], plugins=[seen])
+    if planter.unplanted:
+        return Outcome(name, None, seen.ran, f"nobody has imported {sorted(planter.unplanted)}")
+    if code not in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED} or not seen.ran:
+        return Outcome(name, None, seen.ran, f"pytest ended with {code!r}")
+    return Outcome(name, seen.test, seen.ran, seen.broken)
+
+
+def run_apart(name: str, planting: Callable[[], Planter], tests: Sequence[str]) -> Outcome:
+    """In a process that is forked for it, and says nothing else."""
+    reading, writing = os.pipe()
+    child = os.fork()
+    if child == 0:
+        os.close(reading)
+        nowhere = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(nowhere, 1)
+        os.dup2(nowhere, 2)
+        try:
+            outcome = run(name, planting(), tests)
+        except BaseException as error:
+            outcome = Outcome(name, None, 0, f"{type(error).__name__}: {error}")
+        os.write(writing, json.dumps(outcome).encode())
+        os._exit(0)
+    os.close(writing)
+    with os.fdopen(reading, "rb") as pipe:
+        said = pipe.read()
+    os.waitpid(child, 0)
+    return Outcome(*json.loads(said)) if said else Outcome(name, None, 0, "the process has died")
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Exit code 0 however they end; whoever asked reads the lines."""
+    parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.unit_runner", description=__doc__)
+    parser.add_argument("pairs", nargs="+", metavar="BUG=TEST")
+    parser.add_argument("--control", action="store_true", help="plant the product as it is")
+    options = parser.parse_args(argv)
+    known = load()
+    pairs = [pair.partition("=") for pair in options.pairs]
+    runs = [(name, partial(plant, known[name]), tests.split(",")) for name, _, tests in pairs]
+    if options.control:
+        together = [*dict.fromkeys(test for _, _, tests in runs for test in tests)]
+        runs = [("control", partial(plant_nothing, [known[name] for name, _, _ in runs]), together)]
+    for one in runs:
+        print(json.dumps(run_apart(*one)._asdict()), flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

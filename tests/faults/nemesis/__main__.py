@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The fire by hand: `python -m tests.faults.nemesis --minutes 3`, for each nemesis and size, with a line on each."""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from dthreading.testing.nemesis import NEMESES
+from tests.faults.nemesis.harness import LINKS, Fire
+
+
+def main() -> int:
+    """Returns 1 if something was found."""
+    parser = argparse.ArgumentParser(prog="python -m tests.faults.nemesis", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=3.0, help="for each nemesis and each size of group")
+    parser.add_argument("--kind", action="append", choices=[*NEMESES, "all"], help="only this one")
+    parser.add_argument("--size", action="append", type=int, choices=(3, 5), help="how many replicas")
+    parser.add_argument("--here", action="store_true", help="without machines: all are processes of this one")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
+    parser.add_argument("--keep", type=Path, help="a folder that keeps all that was recorded")
+    chosen = parser.parse_args()
+    found = 0
+    for size in chosen.size or (3, 5):
+        for kind in chosen.kind or NEMESES:
+            if chosen.here and kind in LINKS:
+                print(f"{size} replicas, {kind}: left out, since there are no links between them", flush=True)
+                continue
+            kinds = tuple(NEMESES) if kind == "all" else (kind,)
+            folder = Path(tempfile.mkdtemp(prefix=f"fire-{size}-{kind}-", dir=chosen.keep))
+            began = time.monotonic()
+            fire = Fire(folder, size, kinds, chosen.seed, machines=not chosen.here)
+            judgement = fire.run(60 * chosen.minutes)
+            found += len(judgement.faults)
+            print(f"{size} replicas, {kind}: {judgement} in {time.monotonic() - began:.0f} s (seed {chosen.seed})")
+            print(f"    {fire.story.splitlines()[0]}; clients: {dict(fire.struck)}; {folder}", flush=True)
+            for fault in judgement.faults:
+                print(fault)
+    return 1 if found else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,295 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One client of the fire, a process of its own: `python -m tests.faults.nemesis.client LABEL FOLDER SEED`.
+
+Its threads use whatever there is, each time something else, and go on after every error that the documents promise. All
+that they ask and hear is in a journal at once. Every few seconds all clients turn to new objects, whose names follow
+from the time: so the history of each one is short enough to be judged.
+
+Whoever waits without a time limit has given before what he waits for. So nobody may be left waiting in the end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import os
+import queue as plain_queue
+import random
+import sys
+import threading as plain
+import time
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import dthreading as threading
+from dthreading import queue
+from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, OutcomeUnknown
+from dthreading.objects import named, within
+from dthreading.objects.ready import Counter, Election, Stack
+from dthreading.testing.history import History
+from dthreading.testing.resource import Outdated, Resource
+
+ROUND_S: Final = 9.0
+"""For so long all use the same objects: three leases, so that what a session leaves behind is met by others."""
+THREADS: Final = 8
+PERMITS: Final = 2
+PARTIES: Final = 2
+TABLES: Final = 4
+"""Sets of objects side by side: so that one who keeps something holds up a few, and each history stays short."""
+LINGERS: Final = 0.1
+"""How many of those who have something keep it for a while."""
+
+
+def present_round() -> int:
+    """The same in all processes of one machine."""
+    return int(time.monotonic() / ROUND_S)
+
+
+class Table:
+    """Objects that are used together."""
+
+    def __init__(self, number: str, history: History, folder: Path) -> None:
+        def watch(proxy: Any, *made_with: Any) -> Any:
+            return history.watch(proxy, made_with=made_with)
+
+        self.number = number
+        self.lock = watch(threading.Lock(name=f"lock {number}"))
+        self.rlock = watch(threading.RLock(name=f"rlock {number}"))
+        self.changed = watch(threading.Condition(name=f"changed {number}"))
+        self.permits = watch(threading.Semaphore(PERMITS, name=f"permits {number}"), PERMITS)
+        self.bounded = watch(threading.BoundedSemaphore(PERMITS, name=f"bounded {number}"), PERMITS)
+        self.event = watch(threading.Event(name=f"event {number}"))
+        self.meeting = watch(threading.Barrier(PARTIES, name=f"meeting {number}"), PARTIES, False, None)
+        self.queues = [
+            watch(queue.Queue(name=f"queue {number}"), 0, False),
+            watch(queue.Queue(name=f"redelivered {number}", redeliver=True), 0, True),
+            watch(queue.LifoQueue(name=f"pile {number}"), 0, False),
+            watch(queue.PriorityQueue(name=f"best {number}"), 0, False),
+            watch(queue.SimpleQueue(name=f"simple {number}")),
+        ]
+        self.counter = watch(named(f"counter {number}", Counter))
+        self.stack = watch(named(f"stack {number}", Stack))
+        self.election = watch(named(f"election {number}", Election))
+        self.store = Resource(folder / f"store {number}", 0)
+
+
+class Round:
+    """The objects of some seconds."""
+
+    def __init__(self, number: int, history: History, folder: Path) -> None:
+        self.tables = [Table(f"{number}-{table}", history, folder) for table in range(TABLES)]
+        self.over = history.watch(threading.Event(name=f"over {number}"), made_with=())
+
+
+class Client:
+    """See above."""
+
+    def __init__(self, label: str, folder: Path, seed: str) -> None:
+        self.label = label
+        self.folder = folder
+        self.seed = seed
+        self.history = History(label, folder / f"{label}.journal")
+        self.ending = plain.Event()
+        self.rounds: dict[int, Round] = {}
+        self.opening = plain.Lock()
+        self.awaited = present_round()
+        self.items = 0
+        self.joined: dict[str, Any] = {}
+        """Queues that somebody here waits for."""
+
+    def run(self) -> None:
+        """Until somebody says a line, and every thread has come back."""
+        workers = [plain.Thread(target=self.guarded, args=(self.work,), name=f"worker {n}") for n in range(THREADS)]
+        waiter = plain.Thread(target=self.guarded, args=(self.wait_for_rounds,), name="waiter")
+        sweeper = plain.Thread(target=self.guarded, args=(self.sweep,), name="sweeper", daemon=True)
+        for thread in (*workers, waiter, sweeper):
+            thread.start()
+        print("busy", flush=True)
+        sys.stdin.readline()
+        self.ending.set()
+        for thread in workers:
+            thread.join()
+        while waiter.is_alive():
+            self.surely(self.round(self.awaited).over.set)
+            waiter.join(0.2)
+        print("done", flush=True)
+
+    def guarded(self, what: Callable[[], None]) -> None:
+        """What no document promises ends the fire."""
+        try:
+            what()
+        except BaseException:
+            (self.folder / f"{self.label}.failure").write_text(traceback.format_exc())
+            os._exit(1)
+
+    def round(self, number: int) -> Round:
+        """The objects of that round. Whoever comes to them first says that the one before is over."""
+        with self.opening:
+            known = number in self.rounds
+            if not known:
+                self.rounds[number] = Round(number, self.history, self.folder)
+        if not known and number - 1 in self.rounds:
+            self.surely(self.rounds[number - 1].over.set)
+        return self.rounds[number]
+
+    def surely(self, call: Callable[[], object]) -> None:
+        """Again, where nobody knows whether it has happened. Twice is as good as once."""
+        while True:
+            with contextlib.suppress(OutcomeUnknown, GroupUnreachable):
+                call()
+                return
+
+    def wait_for_rounds(self) -> None:
+        """Who waits for long, while everything else goes wrong."""
+        while not self.ending.is_set():
+            self.awaited = present_round()
+            self.round(self.awaited).over.wait()
+
+    def sweep(self) -> None:
+        """Takes what comes back to queues that are joined: an item whose getter's session has ended may."""
+        while True:
+            time.sleep(1)
+            for jobs in list(self.joined.values()):
+                with contextlib.suppress(DThreadingError, plain_queue.Empty):
+                    jobs.get(False)
+                    jobs.task_done()
+
+    # --- the work
+
+    def work(self) -> None:
+        luck = random.Random(f"{self.seed} {self.label} {plain.current_thread().name}")
+        actions = [
+            self.count, self.count, self.enter, self.enter_twice, self.try_to_enter, self.tell_changes,
+            self.take_permits, self.take_permits, self.raise_flags, self.meet, self.send, self.send, self.send,
+            self.finish_jobs, self.use_objects, self.lead,
+        ]  # fmt: skip
+        while not self.ending.is_set():
+            action = luck.choice(actions)
+            # Those are what tells of the group; of the objects, the history judges whether they may say this.
+            with contextlib.suppress(DThreadingError):
+                action(luck.choice(self.round(present_round()).tables), luck)
+
+    def count(self, now: Table, luck: random.Random) -> None:
+        """A counter that is guarded by a fence: the resource notices whoever comes too late."""
+        with contextlib.suppress(Outdated), now.lock:
+            fence = now.lock.fence
+            value = now.store.read(fence)
+            self.linger(luck)
+            now.store.write(value + 1, fence)
+
+    def linger(self, luck: random.Random) -> None:
+        """Now and then whoever has something keeps it for a while, and may die with it."""
+        if luck.random() < LINGERS:
+            time.sleep(luck.random())
+
+    def enter(self, now: Table, luck: random.Random) -> None:
+        with now.lock:
+            self.linger(luck)
+
+    def enter_twice(self, now: Table, luck: random.Random) -> None:
+        with now.rlock:
+            self.linger(luck)
+            with now.rlock:
+                pass
+
+    def try_to_enter(self, now: Table, luck: random.Random) -> None:
+        lock = luck.choice((now.lock, now.rlock, now.permits, now.bounded))
+        if lock.acquire(False) if luck.random() < 0.3 else lock.acquire(timeout=luck.random()):
+            lock.release()
+
+    def tell_changes(self, now: Table, luck: random.Random) -> None:
+        with now.changed:
+            match luck.randrange(4):
+                case 0:
+                    now.changed.notify_all()
+                case 1:
+                    now.changed.notify()
+                case _:
+                    now.changed.wait(luck.random() * 0.5)
+
+    def take_permits(self, now: Table, luck: random.Random) -> None:
+        with luck.choice((now.permits, now.bounded)):
+            self.linger(luck)
+
+    def raise_flags(self, now: Table, luck: random.Random) -> None:
+        match luck.randrange(4):
+            case 0:
+                now.event.set()
+            case 1:
+                now.event.clear()
+            case 2:
+                now.event.is_set()
+            case _:
+                now.event.wait(luck.random() * 0.3)
+
+    def meet(self, now: Table, luck: random.Random) -> None:
+        try:
+            now.meeting.wait(0.1 + luck.random())
+        except plain.BrokenBarrierError:
+            now.meeting.reset()
+
+    def send(self, now: Table, luck: random.Random) -> None:
+        """Whoever takes one has put one: there is always something to take."""
+        line = luck.choice(now.queues)
+        self.surely(lambda: line.put(self.item(luck)))
+        if luck.random() < 0.2:
+            with contextlib.suppress(plain_queue.Empty):
+                line.get(False) if luck.random() < 0.5 else line.get(timeout=luck.random())
+                self.done(line)
+        else:
+            line.get()
+            self.linger(luck)
+            self.done(line)
+
+    def done(self, line: Any) -> None:
+        if type(line.watched) is not queue.SimpleQueue:
+            line.task_done()
+
+    def item(self, luck: random.Random) -> list[Any]:
+        self.items += 1
+        return [luck.randrange(5), f"{self.label} {plain.current_thread().name} {self.items}"]
+
+    def finish_jobs(self, now: Table, luck: random.Random) -> None:
+        """A queue of one's own: all its tasks are done, or lost with a session. Whoever cannot say how many there are
+        does not wait for them.
+        """
+        self.items += 1
+        name = f"jobs {now.number} {self.label} {plain.current_thread().name} {self.items}"
+        jobs: Any = self.history.watch(queue.Queue(name=name), made_with=(0, False))
+        for _ in range(2):
+            jobs.put(self.item(luck))
+        for _ in range(2):
+            jobs.get()
+            with contextlib.suppress(LockLost, OutcomeUnknown):  # it is not this session's any more
+                jobs.task_done()
+        self.joined[name] = jobs
+        try:
+            jobs.join()
+        finally:
+            del self.joined[name]
+
+    def use_objects(self, now: Table, luck: random.Random) -> None:
+        match luck.randrange(3):
+            case 0:
+                now.counter.add(luck.randrange(1, 9))
+            case 1:
+                now.counter.value()
+            case _:
+                self.surely(lambda: now.stack.push(self.item(luck)))
+                if luck.random() < 0.3:
+                    with contextlib.suppress(TimeoutError):
+                        within(luck.random(), now.stack.pop)
+                else:
+                    now.stack.pop()
+
+    def lead(self, now: Table, luck: random.Random) -> None:
+        now.election.lead(self.label)
+        self.linger(luck)
+        self.surely(now.election.resign)
+
+
+if __name__ == "__main__":
+    faulthandler.enable()  # whoever is left waiting says where
+    Client(sys.argv[1], Path(sys.argv[2]), sys.argv[3]).run()

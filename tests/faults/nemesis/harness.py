@@ -1,0 +1,202 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Real clients at work on real replicas while nemeses strike both; what the clients were told is judged in the end.
+
+Each replica and each client has a machine of its own, in a network namespace. Where the system allows none, all are
+processes of this one: then nobody is cut off.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from pathlib import Path
+from typing import Any, Final
+
+from dthreading.objects import ready
+from dthreading.testing.groups import Group
+from dthreading.testing.machines import Host, MachineGroup
+from dthreading.testing.nemesis import Nemesis, Striker
+from tests.faults.nemesis.history_check import Judgement, judge
+
+LEASE_S: Final = 3.0
+"""Of the clients: long enough for a busy machine, and short enough to be lost often."""
+CLIENTS: Final = 4
+END_S: Final = 60.0
+"""For whoever still waits once all is well again: twenty leases."""
+
+
+LINKS: Final = frozenset({"partition-leader", "one-way-cuts"})
+"""The nemeses that need machines."""
+
+
+class Here:
+    """This machine, in the place of one that a client has for itself."""
+
+    def __init__(self, group: Group, name: str) -> None:
+        self.name = name
+        self._keeper = group.keeper
+
+    def start(self, *words: Any, **options: Any) -> subprocess.Popen[Any]:
+        """As `Host.start`."""
+        return self._keeper.start(list(map(str, words)), **options)
+
+    def run(self, *words: Any, **options: Any) -> None:
+        """As `Host.run`."""
+        subprocess.run(list(map(str, words)), check=True, **options)
+
+
+class Client:
+    """One machine, and the process on it: again and again a new one."""
+
+    def __init__(self, fire: Fire, host: Host | Here) -> None:
+        self.fire = fire
+        self.host = host
+        self.lives = 0
+        self.process: subprocess.Popen[Any] | None = None
+
+    def start(self) -> None:
+        self.lives += 1
+        self.label = f"{self.host.name}.{self.lives}"
+        with (self.fire.folder / f"{self.label}.log").open("w") as log:
+            self.process = self.host.start(
+                sys.executable, "-m", "tests.faults.nemesis.client", self.label, self.fire.folder, self.fire.seed,
+                env={**os.environ, **self.fire.group.environment(DTHREADING_LEASE=str(LEASE_S))},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+            )  # fmt: skip
+
+    def hears(self) -> str:
+        assert self.process is not None
+        assert self.process.stdout is not None
+        return str(self.process.stdout.readline()).strip()
+
+    def kill(self) -> None:
+        assert self.process is not None
+        self.process.kill()
+        self.close()
+
+    def close(self) -> None:
+        assert self.process is not None
+        self.process.wait()
+        for stream in (self.process.stdin, self.process.stdout):
+            assert stream is not None
+            stream.close()
+
+
+class Fire:
+    """See above.
+
+    Args:
+        folder: an empty one, for all that is recorded.
+        size: how many replicas there are.
+        kinds: the nemeses that strike them.
+        seed: of what is left to chance.
+        machines: whether everybody has a machine of his own.
+
+    """
+
+    def __init__(self, folder: Path, size: int, kinds: tuple[str, ...], seed: int, *, machines: bool = True) -> None:
+        self.folder = folder
+        self.size = size
+        self.machines = machines
+        self.kinds = kinds if machines else tuple([kind for kind in kinds if kind not in LINKS])
+        self.seed = str(seed)
+        self.struck: Counter[str] = Counter()
+        """What happened to clients."""
+        self.story = ""
+        self.judgement = Judgement()
+
+    def run(self, seconds: float) -> Judgement:
+        """Lets it burn for so long, and judges."""
+        with self.make_group() as self.group:
+            self.clients = [Client(self, self.machine(f"c{number}")) for number in range(1, CLIENTS + 1)]
+            self.group.wait_until_ready()
+            self.bring_classes()
+            for client in self.clients:
+                client.start()
+            for client in self.clients:
+                assert client.hears() == "busy", (self.folder / f"{client.label}.log").read_text()
+            self.burn(seconds)
+            left = self.end()
+        self.judgement = judge(self.folder)
+        self.judgement.faults += left
+        return self.judgement
+
+    def make_group(self) -> Group:
+        return (MachineGroup if self.machines else Group)(self.size, directory=self.folder / "group")
+
+    def make_nemesis(self) -> Striker:
+        return Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
+
+    def machine(self, name: str) -> Host | Here:
+        """For a client."""
+        return self.group.machine(name) if isinstance(self.group, MachineGroup) else Here(self.group, name)
+
+    def bring_classes(self) -> None:
+        """As an operator does."""
+        words = (sys.executable, "-m", "dthreading.commands", "objects", "add")
+        environment = {**os.environ, **self.group.environment()}
+        for name in ("Counter", "Stack", "Election"):
+            self.clients[0].host.run(*words, f"{ready.__file__}:{name}", env=environment, capture_output=True)
+
+    def burn(self, seconds: float) -> None:
+        """The group is struck by its nemesis, and the clients by another hand."""
+        luck = random.Random(self.seed)
+        ends = time.monotonic() + seconds
+        with self.make_nemesis() as nemesis:
+            while (left := ends - time.monotonic()) > 0:
+                time.sleep(min(left, luck.random() * LEASE_S))
+                self.strike(luck.choice(self.clients), luck)
+        self.story = str(nemesis)
+
+    def strike(self, client: Client, luck: random.Random) -> None:
+        how = luck.choice(("killed", "stopped", "cut off") if self.machines else ("killed", "stopped"))
+        self.struck[how] += 1
+        seconds = luck.random() * 3 * LEASE_S
+        assert client.process is not None
+        if how == "killed":
+            client.kill()
+            client.start()
+            client.hears()
+        elif how == "stopped":
+            client.process.send_signal(signal.SIGSTOP)
+            time.sleep(seconds)
+            client.process.send_signal(signal.SIGCONT)
+        else:
+            assert isinstance(client.host, Host)
+            client.host.cut()
+            time.sleep(seconds)
+            client.host.mend()
+
+    def end(self) -> list[str]:
+        """All is well: everybody is told to end, and must be able to. Who is not?"""
+        for client in self.clients:
+            assert client.process is not None
+            assert client.process.stdin is not None
+            client.process.stdin.write("end\n")
+            client.process.stdin.flush()
+        late = threading.Timer(END_S, self.abort)
+        late.start()
+        said = {client.label: client.hears() for client in self.clients}
+        late.cancel()
+        for client in self.clients:
+            client.close()
+        return [
+            f"{label} is left waiting\n{(self.folder / f'{label}.log').read_text()}"
+            for label, word in said.items()
+            if word != "done"
+        ]
+
+    def abort(self) -> None:
+        """They say where they are, and end."""
+        for client in self.clients:
+            if client.process is not None and client.process.poll() is None:
+                client.process.send_signal(signal.SIGABRT)

@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A minute of the fire. `make nemesis` has more of it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from dthreading.testing import NotHere
+from dthreading.testing.machines import MachineGroup
+from dthreading.testing.nemesis import NEMESES
+from tests.faults.nemesis.harness import Fire
+
+BURNS_S = 30.0
+
+
+def have_machines() -> bool:
+    """Whether this system has some."""
+    try:
+        MachineGroup(1).close()
+    except NotHere:
+        return False
+    return True
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("size", [3, 5])
+def test_what_clients_are_told_under_fire_can_be_explained(size: int, tmp_path: Path) -> None:
+    """And is promised; nobody is left waiting, and no write comes too late."""
+    fire = Fire(tmp_path, size, tuple(NEMESES), seed=size, machines=have_machines())
+    judgement = fire.run(BURNS_S)
+    assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
+    assert judgement.calls > 0
+    assert judgement.writes > 0

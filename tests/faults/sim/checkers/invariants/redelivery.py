@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a client has taken out of a queue and used does not come back to it, however the client ends.
+
+The group knows of it from the client's next call, or from a word of its own that leaves before the item is used. So
+when a session ends, no item goes back that was used a moment ago or before, if all was well between its client, the
+replica and the leader by then, and has been since.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading.wire.messages import Close
+from replicas.machine.log_commands import Expire
+from replicas.replica.clients.acknowledgements import HOLD_MS
+from tests.faults.sim.checkers.invariants.latency import GRACE_US, MENDING_US
+
+if TYPE_CHECKING:
+    from dthreading._client.session.calls import PendingCall
+    from tests.faults.sim.checkers.instrumented import WatchedClient
+    from tests.faults.sim.checkers.log_monitor import Watch
+
+__all__ = ["Arrivals"]
+
+KNOWN_US: Final = 2 * HOLD_MS * 1000 + GRACE_US
+"""From the use of an item until the log knows of it."""
+
+
+class Arrivals:
+    """The answers that were used last, by call slot."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+        self._used: dict[int, dict[int, tuple[int, int, WatchedClient, int]]] = {}
+        """By session and call slot: the number, when it was used, by whom, and where that was connected."""
+
+    def used(self, client: WatchedClient, call: PendingCall) -> None:
+        """A thread goes on with an item."""
+        session, call_slot = call.session, call.call_slot
+        if session is client.session and client.session.ready and call_slot is not None:
+            now_us, replica = self._watch.kernel.now_us, client.line.replica
+            self._used.setdefault(session.id, {})[call_slot.index] = (call.number, now_us, client, replica)
+
+    def applies(self, command: Any) -> None:
+        """The log's next entry, before it changes anything."""
+        if type(command) not in {Close, Expire}:
+            return
+        used, session = self._used.get(command.session, {}), self._watch.reference.sessions.get(command.session)
+        if session is None or (type(command) is Expire and command.epoch != session.epoch):
+            return
+        for index, (number, used_us, client, replica) in used.items():
+            call_slot = session.call_slots.get(index)
+            if call_slot is None or call_slot.number != number or call_slot.handed_by is None:
+                continue
+            if self._was_well(client, replica, used_us):
+                name = (command.session, index, number)
+                raise AssertionError(
+                    f"{client.name} used the answer to {name} at {used_us / 1e6:.3f}, and it goes back to"
+                    f" {call_slot.handed_by.key}"
+                )
+        self._watch.kernel.seen["items that were used did not come back"] += len(used)
+
+    def _was_well(self, client: WatchedClient, replica: int, used_us: int) -> bool:
+        well_us = self._watch.promptness.well_since_us(client, replica, 0)
+        late_us = self._watch.promptness.straggling_us()
+        return well_us is not None and well_us + MENDING_US <= used_us < self._watch.kernel.now_us - KNOWN_US - late_us

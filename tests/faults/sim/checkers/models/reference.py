@@ -1,0 +1,426 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The group as one sequential program: every entry of the log is done once more here, and each answer is compared.
+
+Sessions, call slots, handles and lifetimes as ARCHITECTURE.md tells of them, over the models of the objects. It shares
+nothing with `replicas` but the bytes of the log. So it is the witness that the log is an order in which every object
+behaves as one in a single process would, that no call is done twice, and that nobody waits for what is free: whoever
+can go on is told in the same entry, in the order of coming, or the answers differ.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from dthreading.wire import messages as wire
+from dthreading.wire.messages import Lifetime, Status
+from replicas.machine import log_commands
+from replicas.paxos.values import Entry, EntryKind, decode_ballot
+from tests.faults.sim.checkers.models import locks, queues, signals, user_classes
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
+from tests.faults.sim.classes import Version
+
+MODELS: dict[str, type[Model]] = {
+    model.kind: model
+    for module in (locks, queues, signals, user_classes)
+    for model in vars(module).values()
+    if isinstance(model, type) and issubclass(model, Model) and hasattr(model, "kind")
+}
+
+Said = tuple[int, int, int, int, Any]
+"""An answer: session, call slot, number, status, and the value or the error's code."""
+WITHDRAWN = "runtime"
+
+
+@dataclass(eq=False, slots=True)
+class Pledge:
+    """A fence that a grant of this entry will have."""
+
+    lock: Any
+
+
+@dataclass(eq=False, slots=True)
+class CallSlot:
+    number: int
+    operation: str = ""
+    waiting: Waiting | None = None
+    answer: tuple[int, Any] | None = None
+    handed_by: Model | None = None
+    """Who hears whether the answer arrived."""
+
+
+@dataclass(eq=False, slots=True)
+class Session:
+    nonce: bytes
+    namespaces: dict[str, None]
+    epoch: int = 1
+    call_slots: dict[int, CallSlot] = field(default_factory=dict)
+    handles: dict[int, Model | str] = field(default_factory=dict)
+    handle_top: int = 0
+    has: dict[Model, None] = field(default_factory=dict)
+    waits: dict[int, Waiting] = field(default_factory=dict)
+
+
+class Reference:
+    """All of it."""
+
+    def __init__(self) -> None:
+        self.invented = True
+        """It is asked what no client would say; False where each thread of a world has a number of its own."""
+        self.slot = 0
+        self.fence = 0
+        self.made = 0
+        """How many objects there have been."""
+        self.classes: dict[tuple[str, str], Version] = {}
+        """Users' classes, by namespace and name."""
+        self.in_force: tuple[int, ...] = (0, 0)
+        self.sessions: dict[int, Session] = {}
+        self.objects: dict[tuple[str, str], Model] = {}
+        self.members: dict[str, int] = {}
+        """Per namespace, the slot in which a session joined it last."""
+        self.said: list[Said] = []
+        self.ended: list[int] = []
+        """Sessions that the last entry ended."""
+        self.expired = False
+        self.touched: set[tuple[str, str]] = set()
+        self.seen: list[str] = []
+
+    # --- an entry
+
+    def apply(self, entry: Entry, command: Any) -> list[Said]:
+        """What is answered, to whom. `command` is the entry's value, decoded."""
+        self.slot = entry.slot
+        self.said, self.ended, self.expired = [], [], False
+        self.touched.clear()
+        self.seen.clear()
+        if entry.kind == EntryKind.LEADS:
+            self.in_force = max(self.in_force, tuple(decode_ballot(entry.value)))
+        elif entry.kind == EntryKind.COMMAND:
+            self._obey(command)
+            self._drop_unused()
+        return self.said
+
+    def _obey(self, command: Any) -> None:
+        match command:
+            case wire.Open():
+                self._open(command)
+            case log_commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
+                known = self.sessions.get(session)
+                if known is not None and known.epoch == epoch and (round, replica) == self.in_force:
+                    self.expired = True
+                    self._end(session)
+            case log_commands.Reset(namespace=namespace, epoch=epoch, round=round, replica=replica):
+                unused = not any(namespace in session.namespaces for session in self.sessions.values())
+                if unused and (round, replica) == self.in_force and self.members.get(namespace) == epoch:
+                    self._reset(namespace)
+            case log_commands.Define():
+                user_classes.defined(self, command)
+            case log_commands.Ran():
+                for body in command.calls:
+                    self._obey(log_commands.codec.decode(body))
+                user_classes.ran(self, command)
+            case wire.Close(session=session):
+                if session in self.sessions:
+                    self._end(session)
+            case log_commands.Delete(namespace=namespace, name=name):
+                if (namespace, name) in self.objects:
+                    self._delete(self.objects[namespace, name])
+            case wire.Call() | wire.Withdraw() | wire.Acknowledge() | wire.Attach() | wire.Detach() | wire.Resume():
+                known = self.sessions.get(command.session)
+                if known is not None:
+                    getattr(self, f"_{type(command).__name__.lower()}")(known, command)
+
+    # --- sessions and attachments
+
+    def _open(self, opening: wire.Open) -> None:
+        for known in self.sessions.values():
+            if known.nonce == opening.nonce:
+                known.epoch += 1
+                return
+        self.sessions[self.slot] = Session(opening.nonce, {opening.namespace: None})
+        self.members[opening.namespace] = self.slot
+
+    def _resume(self, session: Session, resume: wire.Resume) -> None:
+        if session.nonce == resume.nonce:
+            session.epoch += 1
+
+    def _attach(self, session: Session, attach: wire.Attach) -> None:
+        if attach.handle <= session.handle_top:
+            return
+        session.handle_top = attach.handle
+        if attach.namespace not in session.namespaces:
+            session.namespaces[attach.namespace] = None
+            self.members[attach.namespace] = self.slot
+        try:
+            found = self._wanted(attach)
+        except Raises as error:
+            session.handles[attach.handle] = error.code
+            return
+        found.lifetime = min(found.lifetime, attach.lifetime)
+        found.attached += 1
+        session.handles[attach.handle] = found
+
+    def _wanted(self, attach: wire.Attach) -> Model:
+        key = (attach.namespace, attach.name)
+        found = self.objects.get(key)
+        if found is None:
+            if not attach.create:
+                raise Raises("gone")
+            self.made += 1
+            found = self.objects[key] = MODELS[attach.kind](self, key, attach.arguments, attach.lifetime)
+            self.touched.add(key)
+        elif found.kind != attach.kind or not found.admits(attach.arguments):
+            raise Raises("mismatch")
+        return found
+
+    def _detach(self, session: Session, detach: wire.Detach) -> None:
+        session.handle_top = max(session.handle_top, detach.handle)
+        meant = session.handles.pop(detach.handle, None)
+        if isinstance(meant, Model):
+            meant.attached -= 1
+
+    def meant(self, session: int, handle: int) -> Model:
+        """The object of that handle."""
+        found = self.sessions[session].handles.get(handle, "protocol")
+        if isinstance(found, str):
+            raise Raises(found)
+        self.touched.add(found.key)
+        if found.gone:
+            raise Raises("gone")
+        return found
+
+    def has(self, session: int, model: Model) -> None:
+        """That session has something there, which its end will concern."""
+        self.sessions[session].has.setdefault(model)
+        self.touched.add(model.key)
+
+    def has_not(self, session: int, model: Model) -> None:
+        """It has nothing there any more."""
+        if session in self.sessions:
+            self.sessions[session].has.pop(model, None)
+        self.touched.add(model.key)
+
+    def _end(self, ended: int) -> None:
+        session = self.sessions[ended]
+        stood = []
+        for waiting in session.waits.values():
+            line = waiting.line
+            waiting.leave()
+            stood.append((waiting, line))
+            self.touched.add(waiting.owner.key)
+        session.waits.clear()
+        self.seen += ["session ended while it waited"] * bool(stood) + ["session ended while it held"] * bool(
+            session.has
+        )
+        for waiting, line in stood:
+            waiting.owner.left(waiting, line)  # type: ignore[arg-type]
+        for model in list(session.has):
+            self.touched.add(model.key)
+            model.ended(ended)
+        for meant in session.handles.values():
+            if isinstance(meant, Model):
+                meant.attached -= 1
+        del self.sessions[ended]
+        self.ended.append(ended)
+
+    def _reset(self, namespace: str) -> None:
+        for key, model in list(self.objects.items()):
+            if key[0] == namespace and model.lifetime == Lifetime.AUTOMATIC:
+                self.seen.append("automatic object put back")
+                self._drop(model)
+
+    def _delete(self, doomed: Model) -> None:
+        """Whoever waits at it, or waits for it elsewhere, is told; and whoever waits for them goes on."""
+        doomed.gone = True
+        stood = [
+            (waiting, waiting.line)
+            for session in self.sessions.values()
+            for waiting in session.waits.values()
+            if waiting.owner is doomed or any(waiting.line is line for line in doomed.lines)
+        ]
+        for waiting, _ in stood:
+            waiting.leave()
+            waiting.owner.refused(waiting, "gone")
+        self.seen += ["deleted"] + ["deleted while somebody waited"] * bool(stood)
+        for waiting, line in stood:
+            waiting.owner.left(waiting, line)  # type: ignore[arg-type]
+        self._drop(doomed)
+
+    def _drop_unused(self) -> None:
+        unused = [one for one in self.objects.values() if not one.attached and not one.kept()]
+        for model in unused:
+            if model.initial() or model.lifetime == Lifetime.PRIVATE:
+                self._drop(model)
+
+    def _drop(self, model: Model) -> None:
+        for session in self.sessions.values():
+            session.has.pop(model, None)
+            for call_slot in session.call_slots.values():
+                call_slot.handed_by = call_slot.handed_by if call_slot.handed_by is not model else None
+        del self.objects[model.key]
+        self.touched.add(model.key)
+
+    # --- calls
+
+    def _call(self, session: Session, call: wire.Call) -> None:
+        known = session.call_slots.get(call.call_slot)
+        if known is not None and call.number <= known.number:
+            self.seen.append("copy of a call")
+            target = session.handles.get(call.handle)
+            if isinstance(target, Model):
+                self.touched.add(target.key)
+            if call.number == known.number:
+                self._again(call.session, call.call_slot, known)
+            return
+        call_slot = self._next(call.session, session, call.call_slot, call.number)
+        call_slot.operation = call.operation
+        caller = Caller(call.session, call.call_slot, call.number, call.operation)
+        try:
+            model = self.meant(call.session, call.handle)
+            answer = model.call(caller, call.arguments)
+        except Raises as error:
+            self._answer(caller, call_slot, 1, error.code)
+            return
+        if answer is WAITS:
+            if call.tell and call_slot.waiting is not None and model.kind != "Object":
+                self.said.append((call.session, call.call_slot, call.number, int(Status.PARKED), None))
+            return
+        self._answer(caller, call_slot, 0, answer)
+        if call.operation in model.undoable or call.operation in model.followed:
+            call_slot.handed_by = model
+
+    def _next(self, id: int, session: Session, index: int, number: int) -> CallSlot:
+        """The call slot has a new call; so whoever waited there has gone, and what was answered there has arrived."""
+        known = session.call_slots.get(index)
+        if known is not None and known.waiting is not None:
+            self._gone(session, index, known)
+        elif known is not None:
+            self._heard(id, index, known)
+        call_slot = session.call_slots[index] = CallSlot(number)
+        return call_slot
+
+    def _again(self, session: int, index: int, call_slot: CallSlot) -> None:
+        if call_slot.answer is not None:
+            self.seen.append("answered from the call slot")
+            self.said.append((session, index, call_slot.number, *call_slot.answer))
+        elif call_slot.waiting is not None:
+            self.said.append((session, index, call_slot.number, int(Status.PARKED), None))
+
+    def _gone(self, session: Session, index: int, call_slot: CallSlot) -> None:
+        waiting = call_slot.waiting
+        assert waiting is not None
+        line = waiting.line
+        assert line is not None
+        self.touched.add(waiting.owner.key)
+        waiting.leave()
+        call_slot.waiting = None
+        del session.waits[index]
+        waiting.owner.left(waiting, line)
+
+    def _heard(self, session: int, index: int, call_slot: CallSlot) -> None:
+        model, call_slot.handed_by = call_slot.handed_by, None
+        if model is not None:
+            self.touched.add(model.key)
+            model.heard(Caller(session, index, call_slot.number, call_slot.operation))
+
+    def _acknowledge(self, session: Session, acknowledge: wire.Acknowledge) -> None:
+        for index, number in acknowledge.answers:
+            call_slot = session.call_slots.get(index)
+            if call_slot is not None and call_slot.number == number and call_slot.waiting is None:
+                self._heard(acknowledge.session, index, call_slot)
+                call_slot.answer = None
+
+    def _withdraw(self, session: Session, withdraw: wire.Withdraw) -> None:
+        id, index, number, undo = withdraw
+        call_slot = session.call_slots.get(index)
+        if call_slot is None or number > call_slot.number:
+            self.seen.append("withdrawn before it was seen")
+            call_slot = self._next(id, session, index, number)
+        elif number < call_slot.number:
+            return
+        elif call_slot.waiting is not None and not undo:
+            self.seen.append("withdrawn while it waited")
+            self.touched.add(call_slot.waiting.owner.key)
+            call_slot.waiting.owner.timed_out(call_slot.waiting)
+            return
+        elif call_slot.waiting is not None:
+            self.seen.append("given up while it waited")
+            self._gone(session, index, call_slot)
+        else:
+            handed_by, answer = call_slot.handed_by, call_slot.answer
+            can_undo = handed_by is not None and call_slot.operation in handed_by.undoable
+            gave = answer is not None and answer[0] == 0 and answer[1] is not None and answer[1] is not False
+            # A grant is never said again to whoever undoes it: it would be taken for one that was on its way.
+            if not undo or (answer is not None and not can_undo and (handed_by is not None or not gave)):
+                self.seen.append("withdrawn after it was granted")
+                self._again(id, index, call_slot)
+                return
+            if handed_by is not None and answer is not None:
+                self.seen.append("given back after it was granted")
+                self.touched.add(handed_by.key)
+                handed_by.taken_back(Caller(id, index, number, call_slot.operation), answer[1])
+        call_slot.handed_by = None
+        call_slot.answer = (1, WITHDRAWN)
+        self.said.append((id, index, number, 1, WITHDRAWN))
+
+    def waits(self, waiting: Waiting) -> None:
+        """That call waits from now on."""
+        session = self.sessions[waiting.caller.session]
+        waiting.reign = self.in_force
+        session.waits[waiting.caller.call_slot] = waiting
+        session.call_slots[waiting.caller.call_slot].waiting = waiting
+
+    def settle(self, waiting: Waiting, status: int, value: Any) -> None:
+        """It waits no more."""
+        caller, model = waiting.caller, waiting.owner
+        self.touched.add(model.key)
+        if waiting.reign != self.in_force:
+            self.seen.append("woken under a later leader")
+        session = self.sessions[caller.session]
+        call_slot = session.call_slots[caller.call_slot]
+        assert call_slot.waiting is waiting
+        call_slot.waiting = None
+        del session.waits[caller.call_slot]
+        if not status and (caller.operation in model.undoable or caller.operation in model.followed):
+            call_slot.handed_by = model
+        self._answer(caller, call_slot, status, value)
+
+    def _answer(self, caller: Caller, call_slot: CallSlot, status: int, value: Any) -> None:
+        call_slot.answer = (status, value)
+        self.said.append((caller.session, caller.call_slot, caller.number, status, value))
+
+    # --- fences
+
+    def pledge(self, lock: Any) -> Pledge:
+        """The fence of a grant in this entry."""
+        return Pledge(lock)
+
+    def redeem(self, said: Said, value: Any) -> None:
+        """An answer had pledges in it, and this is what the group said instead."""
+        session, index, _, status, ours = said
+        fences = [
+            (one, other)
+            for one, other in zip(_flat(ours), _flat(value), strict=False)
+            if isinstance(one, Pledge) and one.lock.fence is one
+        ]
+        for pledge, fence in fences:
+            assert type(fence) is int
+            assert fence > self.fence, f"{pledge.lock.key} is granted with fence {fence}, after {self.fence}"
+            pledge.lock.fence = fence
+        call_slot = self.sessions[session].call_slots[index]
+        if fences and call_slot.answer is not None and call_slot.answer[1] is ours:
+            call_slot.answer = (status, value)
+
+    def fences_given(self, fences: list[int]) -> None:
+        """All of one entry."""
+        assert len(set(fences)) == len(fences), f"one fence for several grants: {fences}"
+        self.fence = max([self.fence, *fences])
+
+
+def _flat(value: Any) -> tuple[Any, ...]:
+    return value if isinstance(value, tuple) else (value,)
+
+
+def has_pledge(value: Any) -> bool:
+    """Whether a fence is still to be learnt there."""
+    return any(isinstance(one, Pledge) for one in _flat(value))

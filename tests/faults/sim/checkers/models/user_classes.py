@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes as models: the class itself, run plainly, with what its decorators promise.
+
+Each call waits until an entry says what a host has done with it. The model does the same once more, and must come to
+the same: each call wholly or not at all; the oldest whose guard holds goes on first; nothing is done before it is due,
+nor at a time that has been; a new version takes the state over before anything else happens.
+"""
+
+from __future__ import annotations
+
+import time
+from copy import deepcopy
+from functools import cache
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
+
+from dthreading.wire.classes import marks
+from dthreading.wire.messages import Status
+from replicas.classes.class_loader import Loaded
+from replicas.classes.host_messages import AT, LEFT, Step
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
+from replicas.machine import log_commands
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
+from tests.faults.sim.classes import DATA, SIGHT, VERSIONS, Version
+
+if TYPE_CHECKING:
+    from tests.faults.sim.checkers.models.reference import Reference
+
+__all__ = ["Object", "defined", "ran"]
+
+_ANY_ERROR: Final = object()
+
+
+class Object(Model):
+    """See above. Its arguments are the name of the class, what that was called with, and the version that was meant."""
+
+    kind = "Object"
+    reads = ("look",)
+    read_with = SIGHT
+
+    def made(self) -> None:
+        self._check(self.arguments)
+        self.number = self.reference.made
+        self.now_ms = 0
+        self.me: Any = None
+        self.version = 0
+        self.state: tuple[int, ...] = ()
+        self.fresh = True
+        self.missed: list[int] = []
+        self.passed: list[tuple[Any, ...]] = []
+        self.waiting = self.line()
+
+    @property
+    def present(self) -> Version:
+        """The version of its class that the group has."""
+        known = self.reference.classes.get((self.key[0], self.arguments[0]))
+        if known is None:
+            raise Raises("class_mismatch")
+        return known
+
+    def _check(self, arguments: tuple[Any, ...]) -> None:
+        present = self.present
+        if (present.number, present.digest) != arguments[2:]:
+            raise Raises("class_mismatch")
+
+    def admits(self, arguments: tuple[Any, ...]) -> bool:
+        self._check(arguments)
+        return arguments[:2] == self.arguments[:2]
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation == "reset":
+            self.me, self.fresh, self.state = None, True, (self.reference.slot,)
+            self.reference.seen.append("object: it was reset")
+            return None
+        name, data, *waits = arguments
+        self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
+        return WAITS
+
+    def ended(self, session: int) -> None:
+        self.missed.append(session)
+
+    # --- what a host has done
+
+    def _find(self, key: tuple[int, ...]) -> Waiting | None:
+        return next((waiting for waiting in self.waiting if waiting.caller[:3] == key), None)
+
+    def counts(self, entry: log_commands.Ran) -> bool:
+        """Whether it goes on from this state, for those who are still there."""
+        needed = [key for step, key, _ in entry.steps if step != Step.WAITS and key[0]]
+        heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
+        return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
+
+    def ran(self, entry: log_commands.Ran) -> None:
+        """One that counts."""
+        reference = self.reference
+        assert entry.now_ms >= self.now_ms, "its time has gone back"
+        self.state, self.now_ms = entry.name, entry.now_ms
+        is_run = any(step != Step.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
+        with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
+            if is_run:
+                self._bring()
+            for step, key, value in entry.steps:
+                self.passed.append(self.view())
+                if key[0] and (waiting := self._find(key)) is not None:
+                    self._step(waiting, step, value)
+                elif key == AT:
+                    self._uncalled(value)
+                elif key[:2] == LEFT:
+                    self.missed.remove(key[2])
+                    for one in self._marked("left"):
+                        one(self.me, str(key[2]))
+            if is_run:
+                assert not any(map(self._can_go_on, self.waiting)), f"{self.key}: somebody waits who could go on"
+                due = [ceil(when * 1000) for one in self._marked("at") if (when := vars(one)["at"](self.me))]
+                assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
+        if self.me is not None and hasattr(self.me, "leases"):  # what asks the clock may not be made the same again
+            self.fresh = False
+        reference.seen += ["object: several calls in one entry"] * (len(entry.calls) > 1)
+
+    def _new(self) -> Any:
+        arguments, named = DATA.loads(self.arguments[1])
+        return self.present.cls(*arguments, **named)
+
+    def _bring(self) -> None:
+        """It is made when somebody asks for it first, and brought to the next version likewise."""
+        present, former = self.present, self.me
+        if former is None:
+            self.me = self._new()
+        elif self.version != present.number:
+            self.me = object.__new__(present.cls)
+            vars(self.me).update(vars(former))
+            self.me.upgrade(self.version)
+            self.reference.seen.append("object: its class was upgraded")
+        self.version = present.number
+
+    def _step(self, waiting: Waiting, step: int, value: Any) -> None:
+        name, values, waits, is_asked = waiting.data
+        if step == Step.REFUSED:
+            assert name == "crash", f"{waiting.caller} is refused: {value}"
+            waiting.leave()
+            self.refused(waiting, "runtime")
+            return
+        assert name != "crash", "no host survives that"
+        before = self.waiting[: self.waiting.index(waiting)] if is_asked else self.waiting
+        assert not any(map(self._can_go_on, before)), f"{waiting.caller} goes before one who has waited longer"
+        if self._marked("left") and waiting.caller.operation == "call":
+            self.reference.has(waiting.caller.session, self)
+        outcome = self._run(waiting.caller.session, name, values)
+        if isinstance(outcome, list) and waits:
+            assert step in {Step.WAITS, Step.SENT_ON}, f"{waiting.caller} is to wait"
+            waiting.data = [*outcome, True, True]
+            if not is_asked:
+                self.waiting.remove(waiting)
+                self.waiting.append(waiting)
+                self.reference.said.append((*waiting.caller[:3], int(Status.PARKED), None))
+            return
+        self.reference.seen += ["object: another call let one go on"] * is_asked
+        waiting.leave()
+        if outcome is _ANY_ERROR:
+            assert value[0] == "LookupError", value
+            outcome = value
+        self.told(waiting, False if isinstance(outcome, list) else outcome)
+
+    def _run(self, session: int, name: str, values: list[Any]) -> Any:
+        """The bytes of what it returns, or where it waits."""
+        marks.present.caller = str(session)
+        while self._holds(name, values):
+            before = deepcopy(vars(self.me))
+            try:
+                result = getattr(self.me, name)(*values)
+            except LookupError:
+                self.me.__dict__ = before
+                self.reference.seen.append("object: a call failed half way")
+                return _ANY_ERROR
+            self.fresh = self.fresh and before == vars(self.me)
+            if not isinstance(result, marks.Later):
+                return DATA.dumps(result)
+            name, values = result.method.__name__, list(result.arguments)
+        return [name, values]
+
+    def _can_go_on(self, waiting: Waiting) -> bool:
+        return bool(waiting.data[3]) and self._holds(*waiting.data[:2])
+
+    def _holds(self, name: str, values: list[Any]) -> bool:
+        guard = getattr(type(self.me), name).__dict__.get("when")
+        return guard is None or bool(guard(self.me, *values[: guard.__code__.co_argcount - 1]))
+
+    def _marked(self, mark: str) -> list[Any]:
+        names = dir(type(self.me))
+        return [one for name in names if mark in getattr(one := getattr(type(self.me), name), "__dict__", ())]
+
+    def _uncalled(self, name: str) -> None:
+        function = getattr(type(self.me), name)
+        assert ceil(vars(function)["at"](self.me) * 1000) <= self.now_ms, "it is done before it is due"
+        function(self.me)
+        self.reference.seen.append("object: something was due")
+
+    # --- what may be seen
+
+    def initial(self) -> bool:
+        return self.fresh
+
+    def view(self) -> tuple[Any, ...]:
+        return (None if self.me is None else DATA.dumps(self.me.sight()),)
+
+    def views(self) -> list[tuple[Any, ...]]:
+        """A read may have been run between two calls of one entry."""
+        passed, self.passed = self.passed, []
+        return [*passed, self.view()]
+
+    def shown(self, shown: Any) -> tuple[Any, ...]:
+        """As the next host would find it."""
+        if not shown.image:
+            return (None,)
+        image = Image(_loaded(self.arguments[0], shown.written_by[0]))
+        image.load(shown.image, shown.tables)
+        return (DATA.dumps(image.me.sight()),)
+
+
+@cache
+def _loaded(name: str, number: int) -> Loaded:
+    version = next(version for version in VERSIONS if (version.name, version.number) == (name, number))
+    return Loaded(version.program, Clock(lambda: 0.0), dates=False)
+
+
+def ran(reference: Reference, entry: log_commands.Ran) -> None:
+    """Its calls are in the log by now."""
+    model = next(
+        (one for one in reference.objects.values() if isinstance(one, Object) and one.number == entry.object), None
+    )
+    if model is not None:
+        reference.touched.add(model.key)
+        if model.counts(entry):
+            model.ran(entry)
+        else:
+            reference.seen.append("object: an entry did not count")
+
+
+def defined(reference: Reference, coming: log_commands.Define) -> None:
+    """The group has another class, or another version of one."""
+    version = next(version for version in VERSIONS if version.program == coming.program)
+    known = reference.classes.get((coming.namespace, version.name))
+    if known is not None and known.number >= version.number:
+        return
+    reference.classes[coming.namespace, version.name] = version
+    concerned = [
+        model
+        for model in reference.objects.values()
+        if isinstance(model, Object) and (model.key[0], model.arguments[0]) == (coming.namespace, version.name)
+    ]
+    for model in concerned:
+        reference.touched.add(model.key)
+        model.state = (reference.slot,)
+    for session in reference.sessions.values():
+        for handle, meant in session.handles.items():
+            if meant in concerned:
+                session.handles[handle] = "class_mismatch"
+                meant.attached -= 1  # type: ignore[union-attr]

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The judge of what programs hear: it lets pass what is promised, and nothing else."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, OutcomeUnknown
+from tests.faults.sim.checkers.invariants.documented_errors import heard
+
+
+def a_process(**known: Any) -> Any:
+    """One that has lost a session, and did not know it when the call began."""
+    facts = {"known_losses": 0, "losses": 1, "stood_still_s": 0.0, "now": lambda: 0.0, "saw": lambda _: None}
+    return SimpleNamespace(name="c1", **(facts | known))
+
+
+def hears(error: DThreadingError, call: str, **known: Any) -> None:
+    with heard(a_process(**known), call, waits=call != "`Event.set`"):
+        raise error
+
+
+@pytest.mark.parametrize(
+    ("error", "call"),
+    [
+        (LockLost("it"), "`release` of a lock"),
+        (OutcomeUnknown("it"), "`put`"),
+        (GroupUnreachable("it"), "`Event.set`"),
+    ],
+)
+def test_what_is_promised_passes(error: DThreadingError, call: str) -> None:
+    """And reaches the program."""
+    with pytest.raises(type(error)):
+        hears(error, call)
+
+
+@pytest.mark.parametrize(
+    ("error", "call", "known"),
+    [
+        (OutcomeUnknown("it"), "`release` of a lock", {}),
+        (GroupUnreachable("it"), "`release` of a lock", {}),
+        (LockLost("it"), "`get`", {}),
+        (OutcomeUnknown("it"), "`Barrier.wait`", {}),
+        (OutcomeUnknown("it"), "`put`", {"losses": 0}),
+        (LockLost("it"), "`notify`", {"losses": 0}),
+    ],
+)
+def test_anything_else_fails_the_world(error: DThreadingError, call: str, known: dict[str, Any]) -> None:
+    """The error of another row, or one of a loss that never was."""
+    with pytest.raises(AssertionError, match="heard"):
+        hears(error, call, **known)
+
+
+@pytest.mark.parametrize(("took_s", "still_s", "late"), [(3.0, 0.0, False), (3.2, 0.0, True), (9.0, 5.0, False)])
+def test_a_time_limit_is_kept_but_for_sleep(took_s: float, still_s: float, late: bool) -> None:
+    """With the patience that a call has besides, once."""
+    process = a_process()
+    clock = iter((0.0, took_s))
+    process.now = lambda: next(clock)
+
+    def wait() -> None:
+        with heard(process, "`Event.wait`", within_s=1.0):
+            process.stood_still_s = still_s
+
+    if late:
+        with pytest.raises(AssertionError, match="its limit was"):
+            wait()
+    else:
+        wait()

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The users' classes of simulated worlds, each version as the program that travels and as the class itself."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from dthreading.objects.bundler import pack
+from dthreading.wire.classes.data import Data
+from tests.faults.sim.classes import version1, version2
+
+__all__ = ["CREWS", "DATA", "DEPOT", "SIGHT", "VERSIONS", "Version", "made_of"]
+
+DATA: Final = Data({})
+"""How their arguments and answers travel: as plain data alone."""
+SIGHT: Final = ("sight", DATA.dumps([]))
+"""How each of them is asked for all that it holds."""
+
+
+class Version(NamedTuple):
+    """One text of a class."""
+
+    name: str
+    number: int
+    digest: str
+    program: bytes
+    cls: type[Any]
+
+
+def _version(cls: type[Any], number: int, *, of: str = "") -> Version:
+    """`of`: the module in which the versions before it are, under whose name it travels, too."""
+    program = pack(cls).program
+    if of:
+        parts = tuple([part._replace(module=of) if part.module == cls.__module__ else part for part in program.parts])
+        program = program._replace(name=f"{of}.{cls.__name__}", parts=parts)
+    return Version(program.name, number, program.digest, program.encode(), cls)
+
+
+DEPOT: Final = _version(version1.Depot, 1)
+CREWS: Final = (_version(version1.Crew, 1), _version(version2.Crew, 2, of=version1.__name__))
+VERSIONS: Final = (DEPOT, *CREWS)
+
+
+def made_of(version: Version, *arguments: Any) -> tuple[Any, ...]:
+    """What an attachment says of an object of that class."""
+    return version.name, DATA.dumps([list(arguments), {}]), version.number, version.digest

@@ -1,0 +1,289 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A simulated process that runs programs as users write them: proxies, `Client` and `Service` are the shipping ones.
+
+What is simulated is what these ask of the system: the sleep of a calling thread, the service thread's sleep in poll,
+and the socket (`dialing`). So what a program hears of its calls, and when, is what the product says.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.client import GIVE_WAY_S, Client
+from dthreading._client.connection.service import Service
+from dthreading._client.process.thread_ids import rename
+from dthreading._client.proxies import process_records
+from dthreading._client.session.calls import Answer, PendingCall, Target
+from dthreading._client.settings import config
+from dthreading._client.settings.config import Settings
+from dthreading._system.os_calls import NEVER
+from dthreading.errors import GroupUnreachable
+from tests.faults.sim.clients.client import SWITCH_US, SimulatedClient
+from tests.faults.sim.core.network import evenly
+from tests.faults.sim.core.virtual_threads import Gone, Strand
+
+__all__ = ["Process", "wait"]
+
+LATE_US: Final = (0, 1_500)
+"""How much later than its other threads the service thread runs again after the process has stood still."""
+
+ATTEMPTS_MAX: Final = 20
+"""Each attempt at one call but the first follows the loss of a session: more there are not in a world's time."""
+
+
+class _Service(Service):
+    """The shipping one, without a thread: its turns are events."""
+
+    def __init__(self, process: Process, settings: Settings, wake: Callable[[], None]) -> None:
+        super().__init__(settings, process.name, process.now)
+        self.started = True
+        self.wake = wake  # type: ignore[method-assign]
+        self.session = process.session
+        self.dialer = process.line.dialer
+        self._news = process.session.news
+
+
+class _Client(Client):
+    """The shipping one, whose callers sleep in virtual time."""
+
+    def __init__(self, process: Process, settings: Settings, service: Service) -> None:
+        self.settings = settings
+        self.closed = False
+        self._clock = process.now
+        self._service = service
+        self._inner = None
+        self._burst, self._burst_until = 0, 0.0
+        self._process = process
+
+    def call(self, *arguments: Any, **named: Any) -> Answer:
+        strand = self._process.thread()
+        strand.asked = []
+        try:
+            return super().call(*arguments, **named)
+        except GroupUnreachable:
+            if not strand.asked[-1].policy.hands_out:  # else it may have been granted, and is given back
+                self._process.undone(strand.asked[-1])
+            raise
+
+    def tell(self, *arguments: Any) -> bool:
+        self._process.thread()
+        return super().tell(*arguments)
+
+    def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
+        """Nothing: when a proxy ends may be up to the collector, and that comes when it likes."""
+
+    def _begin(self, call: PendingCall) -> None:
+        asked = self._process.thread().asked
+        if asked:
+            self._process.undone(asked[-1])
+        asked.append(call)
+        self._process.calls += 1
+        assert len(asked) < ATTEMPTS_MAX, f"{call.operation} of {call.target} is asked again for ever"
+        super()._begin(call)
+
+    def _sleep(self, call: PendingCall, most_s: float) -> None:
+        if not call.wake.acquire(False):
+            self._process.sleep(most_s, call.wake)
+            call.wake.acquire(False)
+
+    def sleep_on(self, wake: _thread.LockType, seconds: float) -> None:
+        if not wake.acquire(False):
+            self._process.sleep(seconds, wake)
+            wake.acquire(False)
+
+    def yield_to_threads(self) -> None:
+        self._process.sleep(GIVE_WAY_S)
+
+    def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
+        if self._process.alive:  # else there is nobody to wait for the verdict
+            super()._keep(call, kept)
+
+
+def wait(call: PendingCall, most_s: float) -> bool:
+    """In the place of `long_waits._wait`, for worlds whose clients sleep there."""
+    client: Any = runtime.client()
+    if call.wake.locked():
+        client._process.sleep(most_s, call.wake)
+    return bool(call.wake.acquire(False))
+
+
+class Process(SimulatedClient):
+    """One process; `run` is given functions that use `dthreading` as any program does.
+
+    Args:
+        undone: is told of each call that its thread takes for never done: it asks again, or was told so.
+        keep_locks: as the setting.
+
+    """
+
+    def __init__(
+        self, undone: Callable[[PendingCall], None], *arguments: Any, keep_locks: bool = False, **named: Any
+    ) -> None:
+        super().__init__(*arguments, **named)
+        self.undone = undone
+        settings = Settings(
+            servers=("simulated:1",), namespace="simulated", lease=self._ttl_ms / 1000, keep_locks=keep_locks
+        )
+        self._service = _Service(self, settings, self._call_service)
+        self._called = False
+        """The service thread is about to look around."""
+        self._duties_at = NEVER
+        self._lost = 0
+        """How many sessions were followed by another."""
+        self._strands: list[Strand] = []
+        self._running: Strand | None = None
+        self._threads_stand_until_us = 0
+        self.stood_still_s = 0.0
+        """How long altogether."""
+        # What is global in a process, and its own.
+        self._own: dict[tuple[Any, str], Any] = {
+            (config, "_bound"): settings,
+            (process_records, "_known"): type(process_records._known)(),
+            (runtime, "_clients"): {runtime._CLIENT: _Client(self, settings, self._service)},
+        }
+
+    # --- for programs
+
+    def sleep(self, seconds: float, wake: _thread.LockType | None = None) -> None:
+        """The calling thread does so, by this process's clock (negative: for ever), or until `wake` is released."""
+        strand = self.thread()
+        if seconds >= 0:
+            self._kernel.at(int(seconds * 1e6 / self._rate) + 1, self._go_on_with, strand, strand.turn)
+        strand.awaits = wake
+        strand.yield_to_threads()
+
+    def thread(self) -> Strand:
+        """The calling one.
+
+        Raises:
+            Gone: it outlives its process by some lines.
+
+        """
+        if not self.alive:
+            raise Gone
+        assert self._running is not None
+        return self._running
+
+    def run(self, program: Callable[[], object], number: int) -> None:
+        """Starts a thread, which has that number in this world."""
+
+        def begin() -> None:
+            rename(number)
+            program()
+
+        strand = Strand(begin)
+        self._strands.append(strand)
+        self._kernel.at(0, self._go_on_with, strand, strand.turn)
+
+    @property
+    def finished(self) -> bool:
+        return not self._strands
+
+    @property
+    def losses(self) -> int:
+        """How many sessions it has lost, by its own clock."""
+        session = self.session
+        return self._lost + (session.over or (session.id != 0 and not session.holds(self.now())))
+
+    @property
+    def known_losses(self) -> int:
+        """Those that its service thread has noticed: what is asked now goes through the session after them."""
+        return self._lost + self.session.over
+
+    def forget(self, target: Target) -> None:
+        """As if its last proxy had gone."""
+        self._service.detach(target)
+
+    def saw(self, what: str) -> None:
+        """Something happened that should happen sometimes."""
+        self._kernel.seen[what] += 1
+
+    # --- failures
+
+    def pause(self, span_us: int) -> None:
+        self._threads_stand_until_us = max(self._threads_stand_until_us, self._kernel.now_us + span_us)
+        self.stood_still_s += span_us / 1e6
+        super().pause(span_us + self._luck.choice(LATE_US))
+
+    def end(self) -> None:
+        """No thread of it runs any more."""
+        self.alive = False
+        strands, self._strands = self._strands, []
+        with self._in_place():
+            for strand in strands:
+                strand.end()
+            process_records.forget_all()
+
+    def _die(self, *, heard: bool) -> None:
+        super()._die(heard=heard)
+        self.end()
+
+    # --- its threads
+
+    @contextlib.contextmanager
+    def _in_place(self) -> Iterator[None]:
+        """What the modules of a process know is this one's."""
+        former = {(module, name): getattr(module, name) for module, name in self._own}
+        for (module, name), value in self._own.items():
+            setattr(module, name, value)
+        try:
+            yield
+        finally:
+            for (module, name), value in former.items():
+                setattr(module, name, value)
+
+    def _go_on_with(self, strand: Strand, turn: int) -> None:
+        if strand.turn != turn or strand.over or not self.alive:
+            return
+        still_us = self._threads_stand_until_us - self._kernel.now_us
+        if still_us > 0:
+            self._kernel.at(still_us, self._go_on_with, strand, turn)
+            return
+        self._running = strand
+        with self._in_place():
+            strand.go_on()
+        if strand.over:
+            self._strands.remove(strand)
+        self._let_woken_run()
+
+    def _tell_news(self) -> None:
+        self._service.wake_callers()
+        self._let_woken_run()
+
+    def _let_woken_run(self) -> None:
+        for strand in self._strands:
+            if strand.awaits is not None and not strand.awaits.locked():
+                strand.awaits = None
+                self._kernel.at(evenly(self._luck, *SWITCH_US), self._go_on_with, strand, strand.turn)
+
+    # --- its service thread
+
+    def _call_service(self) -> None:
+        if self.alive and not self._called:
+            self._called = True
+            self._kernel.at(evenly(self._luck, *SWITCH_US), self._serve)
+
+    def _serve(self) -> None:
+        if not self._defer(self._serve):
+            self._called = False
+            self._wake()
+
+    def _wake(self) -> None:
+        if not self.alive or self._paused:
+            return
+        now = self.now()
+        former, self.session = self.session, self._service.do_due_work(now) or self.session
+        self._lost += former is not self.session
+        self.line.tend(self.session, now)
+        self._tell_news()
+        self.line.flush()
+        self._plan(now)
+        if self._duties_at <= now:
+            self._duties_at = NEVER
+        if self._service.duties_at < self._duties_at:
+            self._duties_at = self._service.duties_at
+            self._kernel.at(int((self._duties_at - now) * 1e6 / self._rate) + 1_000, self._call_service)

@@ -1,0 +1,195 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that catch what a call raises, and go on: with the same object, in the same thread. All of them import
+`dthreading` as any program does, and run in a `Process`.
+
+`heard` holds what each call raises against docs/guarantees.md. What else must hold stands here.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from threading import BrokenBarrierError
+from typing import TYPE_CHECKING, Final
+
+import dthreading
+from dthreading import queue
+from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
+from tests.faults.sim.checkers.invariants.documented_errors import heard
+from tests.faults.sim.clients.processes import Process
+
+if TYPE_CHECKING:
+    from tests.faults.sim.workloads.base import Scene
+
+__all__ = ["PROGRAMS", "Program"]
+
+NEVER: Final = -1.0
+
+GHOST_US: Final = 10_000_000
+"""Until the group knows that a process is gone its arrival counts: for some outages, and a lease."""
+
+LOSSES: Final = (LockLost, OutcomeUnknown, GroupUnreachable)
+"""Of which a program takes note, and goes on."""
+
+
+class Program:
+    """What the threads of all processes do with some objects."""
+
+    def __init__(self, scene: Scene) -> None:
+        self.scene = scene
+
+    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        """What one process runs of it."""
+
+        def run() -> None:
+            turn = self.begin(process, luck)
+            while self.scene.busy():
+                process.sleep(self.scene.thinks(luck, think_s).seconds)
+                turn()
+
+        yield run
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        """Makes a thread's proxies; what it does again and again."""
+        raise NotImplementedError
+
+
+class Nested(Program):
+    """`with rlock:` inside of another, when the lease ends between the two, or with the inner one on its way."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, luck, dthreading.RLock(name="nested"))
+
+    def _turn(self, process: Process, luck: random.Random, lock: dthreading.RLock) -> None:
+        limit = luck.choice((NEVER, 1.0, 3.0))
+        with heard(process, "`acquire` of a lock or semaphore", within_s=None if limit < 0 else limit):
+            if not lock.acquire(timeout=limit):
+                return
+        depth = 1
+        try:
+            fence = lock.fence
+            for _ in range(luck.choice((1, 2, 3))):
+                process.sleep(self.scene.until_trouble(luck))
+                blocking = luck.random() < 0.8
+                with heard(process, "`acquire` of an `RLock` by the thread that holds it", waits=blocking):
+                    depth += lock.acquire(blocking)
+                assert lock.fence == fence, "a lost RLock was taken anew, inside of its outer block"
+        except (LockLost, GroupUnreachable):
+            process.saw("program: lost an RLock on the way deeper")
+        for _ in range(depth):
+            with suppress(*LOSSES), heard(process, "`release` of a lock"):
+                lock.release()
+
+
+class Leaving(Program):
+    """Uses what it holds, after a while in which it may have been lost."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        lock = dthreading.Lock(name="left")
+        return partial(self._turn, process, luck, lock, dthreading.Condition(lock, name="told"))
+
+    def _turn(self, process: Process, luck: random.Random, lock: dthreading.Lock, told: dthreading.Condition) -> None:
+        with heard(process, "`acquire` of a lock or semaphore"):
+            lock.acquire()
+        process.sleep(self.scene.until_trouble(luck))
+        way = luck.random()
+        if way < 0.4:
+            with suppress(*LOSSES):
+                if way < 0.2:
+                    with heard(process, "`notify`"):
+                        told.notify()
+                else:
+                    with heard(process, "`Condition.wait`"):
+                        told.wait(luck.choice((0.1, 1.0)))
+        with suppress(*LOSSES), heard(process, "`release` of a lock"):
+            lock.release()
+
+
+class Patient(Program):
+    """Waits in vain, and no longer than it wants to, whatever becomes of the group meanwhile."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, luck, dthreading.Event(name="never"), dthreading.Semaphore(0, name="none"))
+
+    def _turn(
+        self, process: Process, luck: random.Random, event: dthreading.Event, permits: dthreading.Semaphore
+    ) -> None:
+        limit = luck.choice((0.3, 1.0, 1.7))
+        if luck.random() < 0.5:
+            with heard(process, "`Event.wait`", within_s=limit):
+                assert not event.wait(limit)
+        else:
+            with heard(process, "`acquire` of a lock or semaphore", within_s=limit):
+                assert not permits.acquire(timeout=limit)
+
+
+class Gathering(Program):
+    """Two at a time pass a barrier, after an action that may take as long as a lease. Nobody passes alone."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._came: dict[object, int] = {}
+        """Who waits, and since when."""
+        self._counts: dict[object, int] = {}
+        """Until when somebody's last arrival may have counted."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_trouble(luck)), name="gathering")
+        return partial(self._turn, process, luck, barrier, object())
+
+    def _turn(self, process: Process, luck: random.Random, barrier: dthreading.Barrier, me: object) -> None:
+        came_us = self._came[me] = self.scene.kernel.now_us
+        counts_us = GHOST_US
+        try:
+            with heard(process, "`Barrier.wait`"):
+                barrier.wait(luck.choice((0.5, 3.0)))
+            counts_us = 0
+            others = [until for other, until in self._counts.items() if other is not me and until >= came_us]
+            assert others or len(self._came) > 1, "somebody has passed a barrier for two alone"
+            process.saw("program: passed a barrier")
+            return
+        except BrokenBarrierError:
+            pass
+        finally:
+            del self._came[me]
+            self._counts[me] = self.scene.kernel.now_us + counts_us
+        with suppress(*LOSSES), heard(process, "`Barrier.reset`"):
+            barrier.reset()
+
+
+class Changing(Program):
+    """Changes what all share, each time in another way."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        event = dthreading.Event(name="changing")
+        permits = dthreading.Semaphore(0, name="changing permits")
+        items: queue.Queue[int] = queue.Queue(name="changing items")
+        changes: list[tuple[str, Callable[[], object]]] = [
+            ("`put`", partial(items.put, 1)),
+            ("`Semaphore.release`", permits.release),
+            ("`Event.set`", event.set),
+            ("`Event.clear`", event.clear),
+            ("`get`", partial(self._take, items)),
+        ]
+        return partial(self._turn, process, luck, changes)
+
+    def _turn(self, process: Process, luck: random.Random, changes: list[tuple[str, Callable[[], object]]]) -> None:
+        call, change = luck.choice(changes)
+        with suppress(*LOSSES), heard(process, call, waits=call == "`put`"):
+            change()
+
+    @staticmethod
+    def _take(items: queue.Queue[int]) -> None:
+        with suppress(queue.Empty):
+            items.get(timeout=0.5)
+
+
+PROGRAMS: Final[dict[str, type[Program]]] = {
+    "nested": Nested,
+    "leaving": Leaving,
+    "patient": Patient,
+    "gathering": Gathering,
+    "changing": Changing,
+}

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How many seeds the simulations run, and the first of them.
+
+`pytest tests/faults/sim --sim-seeds 2000`, or SIM_SEEDS=2000 in the environment; `--sim-first` begins elsewhere than at 0. A
+test that takes `sim_seed` (bare consensus), `group_seed` (whole groups) or `program_seed` (programs of users) runs once
+for each seed.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+CONSENSUS_SEEDS = 250
+GROUP_SEEDS = 500
+"""Two cores take about two minutes for all."""
+PROGRAM_SEEDS = 60
+"""Worlds in which programs run. Their threads take turns, which is dear on a busy machine, so fewer of them are played
+soon."""
+
+SOON = 10
+"""So many first seeds of each are not deep: what is badly wrong shows in them."""
+PROGRAMS_SOON = 3
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("simulation")
+    group.addoption("--sim-seeds", type=int, default=None, help="how many seeds each simulation runs")
+    group.addoption("--sim-first", type=int, default=0, help="the first of these seeds")
+
+
+def _seeds(config: pytest.Config, default: int) -> range:
+    # Without tests/faults/sim on the command line the options are not known, so everything has a default here, too.
+    asked = config.getoption("--sim-seeds", None)
+    count = int(asked if asked is not None else os.environ.get("SIM_SEEDS") or default)
+    first = int(config.getoption("--sim-first", 0))
+    return range(first, first + count)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    defaults = {"sim_seed": CONSENSUS_SEEDS, "group_seed": GROUP_SEEDS, "program_seed": PROGRAM_SEEDS}
+    for fixture, default in defaults.items():
+        if fixture in metafunc.fixturenames:
+            seeds, soon = _seeds(metafunc.config, default), PROGRAMS_SOON if fixture == "program_seed" else SOON
+            deep = [pytest.param(seed, marks=pytest.mark.deep) for seed in seeds[soon:]]
+            metafunc.parametrize(fixture, [*seeds[:soon], *deep])

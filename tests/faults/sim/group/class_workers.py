@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The hosts of users' classes beside one simulated replica: the shipping `Host`, which is late, pauses and dies."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from replicas.classes.host import Host
+from replicas.classes.host_messages import MAKING, Done, Failed, Key, pack, unpack
+from replicas.classes.library import Clock
+from tests.faults.sim.classes import DATA
+
+if TYPE_CHECKING:
+    from tests.faults.sim.scenarios.user_classes import ClassesWorld
+
+__all__ = ["ClassHosts"]
+
+DIES: Final = 0.01
+"""Of a host's turns so many are its last, while things go wrong."""
+PAUSES: Final = 0.02
+PAUSE_US: Final = 600_000
+CRASHED: Final = DATA.dumps("crashed")
+"""The answer of a call that no process survives."""
+SLOW_US: Final = 250_000
+"""From so long a pause on its replica takes it for slow."""
+
+
+class _Process:
+    def __init__(self) -> None:
+        self.running: tuple[int, Key] = (0, MAKING)
+        self.host = Host(Clock(lambda: 0.0), self._begins)
+        self.inbox: deque[bytes] = deque()
+        self.is_busy = False
+
+    def _begins(self, run: int, key: Key, _: str) -> None:
+        self.running = run, key
+
+
+class ClassHosts:
+    """Those of one replica's machine, in all of its lives."""
+
+    def __init__(self, world: ClassesWorld, node: int) -> None:
+        self._world, self._node = world, node
+        self._luck = random.Random(f"{world.plan.seed}/hosts {node}")
+        self._processes: dict[int, _Process] = {}
+        self._core: Any = None
+
+    def tell(self, core: Any, messages: list[tuple[int, Any]]) -> None:
+        """As the daemon does."""
+        if core is not self._core:
+            self._core, self._processes = core, {}
+        for number, message in messages:
+            if message is None:
+                self._processes.pop(number, None)
+            elif message[0] is None:
+                self._processes[number] = _Process()
+            elif (process := self._processes.get(number)) is not None:
+                process.inbox.append(pack(message))
+                self._wake(number, process)
+
+    def _wake(self, number: int, process: _Process) -> None:
+        if not process.is_busy:
+            process.is_busy = True
+            self._world.kernel.at(self._luck.randint(20, 2_000), self._turn, number, process)
+
+    def _turn(self, number: int, process: _Process) -> None:
+        if self._processes.get(number) is not process:
+            return
+        kernel, luck = self._world.kernel, self._luck
+        while process.inbox:
+            process.host.step(unpack(process.inbox.popleft()))
+        if not process.host.due:
+            process.is_busy = False
+            return
+        is_troubled = kernel.now_us < self._world.plan.trouble_us
+        said = process.host.take()
+        if crashed := [key for _, key, value in said.steps if value == CRASHED]:
+            kernel.seen["host: a call ended it"] += 1
+            self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its host"))
+        elif is_troubled and luck.random() < DIES:
+            kernel.seen["host: it died with its answers"] += 1
+            self._died(number, Failed(0, MAKING, "", ""))
+        else:
+            delay_us = luck.randint(20, PAUSE_US if is_troubled and luck.random() < PAUSES else 2_000)
+            if delay_us > SLOW_US:
+                kernel.seen["host: it was slow"] += 1
+                running = process.running
+                kernel.at(SLOW_US, self._do, lambda core: core.host_is_slow(number, *running, SLOW_US // 1000))
+                self._world.hosts[self._node].troubled_us = kernel.now_us + delay_us
+            kernel.at(delay_us, self._answers, number, process, pack(said))
+
+    def _answers(self, number: int, process: _Process, said: bytes) -> None:
+        if self._processes.get(number) is process:
+            self._do(lambda core: core.on_host_message(number, Done(*unpack(said))))
+            process.is_busy = False
+            self._wake(number, process)
+
+    def _died(self, number: int, failure: Failed) -> None:
+        del self._processes[number]
+        self._do(lambda core: core.on_host_message(number, failure))
+
+    def _do(self, action: Any) -> None:
+        machine = self._world.hosts[self._node]
+        if machine.core is self._core:
+            machine.do(action)

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What can go wrong in a world with a whole group: each kind is one function of the world and of its own luck. A map.
+
+`MISHAPS` says how often each is drawn beside the others. What a mishap breaks is mended by a later one, by itself, or
+when peace comes; in a world that heals only its core (lasting.py), what befalls the others may stay for ever.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+from tests.faults.sim.injectors import disks, links, members, message_triggers, outages, processes, replicas
+
+if TYPE_CHECKING:
+    from tests.faults.sim.group.simulation import World
+    from tests.faults.sim.injectors.common import Strike
+
+__all__ = ["MISHAPS", "OUTAGES", "RESTLESS", "UNDEFENDED", "UPSETS", "strike"]
+
+_DRAWN: dict[str, tuple[float, Strike]] = {
+    **replicas.STRIKES,
+    **disks.STRIKES,
+    **links.STRIKES,
+    **processes.STRIKES,
+    **message_triggers.STRIKES,
+}
+
+MISHAPS = {kind: weight for kind, (weight, _) in _DRAWN.items()}
+
+UNDEFENDED: dict[str, Strike] = {**disks.UNDEFENDED, **replicas.UNDEFENDED}
+"""What the design does not promise to survive, so no world draws it: they are there to be tried by name."""
+
+UPSETS = {kind: weight for kind, (weight, _) in members.STRIKES.items()}
+"""The same where members change, beside all others."""
+
+RESTLESS = {"hand over": 8.0, "kill client": 0.7, "pause client": 0.7, "hang up": 0.7}
+"""The same where leaders change all the time, and clients die meanwhile."""
+
+OUTAGES = {kind: weight for kind, (weight, _) in outages.STRIKES.items()} | {
+    "pause client": 1.0,
+    "kill client": 0.5,
+    "hang up": 0.5,
+    "hand over": 1.0,
+}
+"""The same where programs run."""
+
+_ALL = _DRAWN | members.STRIKES | outages.STRIKES
+_STRIKES: dict[str, Strike] = {kind: action for kind, (_, action) in _ALL.items()} | UNDEFENDED
+
+
+def strike(world: World, kind: str, luck: random.Random) -> None:
+    """Let it happen."""
+    world.kernel.note(f"mishap {kind}")
+    world.kernel.seen[f"mishap: {kind}"] += 1
+    if world.fair_game:
+        _STRIKES[kind](world, luck)

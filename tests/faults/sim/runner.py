@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the world of a seed, and says of a failure how to see it again: the one entry for tests, searches and gates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from tests.faults.sim import injectors, workloads
+from tests.faults.sim.classes import VERSIONS
+from tests.faults.sim.clients.network_clients import KINDS
+from tests.faults.sim.group import operator_actions
+from tests.faults.sim.group.plan import TROUBLE_US, Menu, Plan, drawn
+from tests.faults.sim.group.simulation import World
+from tests.faults.sim.scenarios import coroutines as coroutines_world
+from tests.faults.sim.scenarios import database as database_world
+from tests.faults.sim.scenarios import deadlocks as deadlocks_world
+from tests.faults.sim.scenarios import kept_locks, read_write_lock
+from tests.faults.sim.scenarios.authentication import GuardedWorld
+from tests.faults.sim.scenarios.membership import MovingWorld
+from tests.faults.sim.scenarios.user_classes import ClassesWorld
+from tests.faults.sim.scenarios.user_programs import ProgramsWorld, plan_of
+
+_ACTIONS = {kind: weight for kind, (weight, _) in operator_actions.ACTIONS.items()}
+MENU = Menu(
+    injectors.MISHAPS,
+    workloads.OBJECTS,
+    _ACTIONS,
+    injectors.UPSETS,
+    tuple(KINDS),
+    workloads.CLASSES,
+    len(VERSIONS),
+    injectors.RESTLESS,
+)
+
+
+class Options(NamedTuple):
+    """What a world is drawn with besides its seed. None: it is drawn, too."""
+
+    replicas: int | None = None
+    clients: int | None = None
+    trouble_s: float = TROUBLE_US / 1e6
+    core_only: bool | None = None
+    without: tuple[str, ...] = ()
+    programs: bool = False
+    """Worlds in which programs run; of the others only `without` is for them."""
+    coroutines: bool = False
+    """The same for programs of asyncio."""
+    read_write: bool = False
+    """The same for those with a ReadWriteLock."""
+    deadlocks: bool = False
+    """And for those that deadlock."""
+    database: bool = False
+    """The same for worlds whose log a database keeps."""
+    keeping: bool = False
+    """The same for programs that keep their locks."""
+
+    def plan(self, seed: int) -> Plan:
+        """The world of a seed."""
+        if self.database:
+            return database_world.plan_of(seed).without(self.without)
+        if self.read_write:
+            return read_write_lock.plan_of(seed).without(self.without)
+        if self.deadlocks:
+            return deadlocks_world.plan_of(seed).without(self.without)
+        if self.keeping:
+            return kept_locks.plan_of(seed).without(self.without)
+        if self.coroutines:
+            return coroutines_world.plan_of(seed).without(self.without)
+        if self.programs:
+            return plan_of(seed).without(self.without)
+        return drawn(
+            seed,
+            MENU,
+            replicas=self.replicas,
+            clients=self.clients,
+            trouble_us=int(self.trouble_s * 1e6),
+            core_only=self.core_only,
+        ).without(self.without)
+
+    def command(self, seed: int) -> str:
+        """What to type to see this world again."""
+        kinds = ("read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
+        what = next((kind for kind in kinds if getattr(self, kind)), "group")
+        words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
+        words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
+        words += [f"--clients {self.clients}"] if self.clients is not None else []
+        words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != TROUBLE_US / 1e6 else []
+        words += [["--whole", "--core-only"][self.core_only]] if self.core_only is not None else []
+        words += [f"--without {','.join(self.without)}"] if self.without else []
+        return " ".join(words)
+
+
+DRAWN = Options()
+PROGRAMS = Options(programs=True)
+COROUTINES = Options(coroutines=True)
+DATABASE = Options(database=True)
+READ_WRITE = Options(read_write=True)
+DEADLOCKS = Options(deadlocks=True)
+KEEPING = Options(keeping=True)
+
+
+def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
+    """The world of that plan, of the kind that it needs."""
+    if plan.database:
+        return database_world.DatabaseWorld(plan, story)
+    if plan.read_write:
+        return read_write_lock.ReadWriteWorld(plan, story)
+    if plan.deadlocks:
+        return deadlocks_world.DeadlocksWorld(plan, story)
+    if plan.keeping:
+        return kept_locks.KeepingWorld(plan, story)
+    if plan.coroutines:
+        return coroutines_world.CoroutinesWorld(plan, story)
+    if plan.programs:
+        return ProgramsWorld(plan, story)
+    if plan.brings:
+        return ClassesWorld(plan, story)
+    if plan.visits:
+        return GuardedWorld(plan, story)
+    return MovingWorld(plan, story) if plan.actions else World(plan, story)
+
+
+def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> World:
+    """Run a world to its end; whatever is raised tells how to see it again."""
+    world = world_of(options.plan(seed), story)
+    try:
+        world.run()
+    except Exception as error:
+        error.add_note(f"\n{world.describe()}\n\nsee it again with: {options.command(seed)}")
+        raise
+    return world
+
+
+def fails(seed: int, options: Options) -> tuple[str, ...] | None:
+    """Where a world fails: the kind of the error and the place that raised it. None: it does not."""
+    try:
+        world_of(options.plan(seed)).run()
+    except Exception as error:
+        trace = error.__traceback__
+        assert trace is not None
+        while trace.tb_next is not None:
+            trace = trace.tb_next
+        return type(error).__name__, trace.tb_frame.f_code.co_filename, str(trace.tb_lineno)
+    return None
+
+
+def shrunk(seed: int, options: Options, told: Callable[[Collection[str]], None] = lambda _: None) -> Options:
+    """Leave out mishaps and clients while the same failure stays (Zeller's ddmin, over the names of a plan's parts)."""
+    failure = fails(seed, options)
+    assert failure is not None, "this world does not fail"
+    kept = options.plan(seed).parts
+    left_out = set(options.without)
+    chunk = max(1, len(kept) // 2)
+    while kept:
+        smaller = False
+        for start in range(0, len(kept), chunk):
+            try_without = left_out | set(kept[start : start + chunk])
+            if fails(seed, options._replace(without=tuple(sorted(try_without)))) == failure:
+                left_out = try_without
+                kept = [name for name in kept if name not in left_out]
+                told(kept)
+                smaller = True
+                break
+        if not smaller:
+            if chunk == 1:
+                break
+            chunk = max(1, chunk // 2)
+    return options._replace(without=tuple(sorted(left_out, key=lambda name: (name[0], int(name[1:])))))

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sound replicas never take each other for wrong, whatever befalls them.
+
+(That one which is wrong is found: tests/replicas/replica/test_auditor.py.) AUDIT_SEEDS in the environment is how many worlds
+have their states compared all the time; CI runs a few.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from replicas.replica.auditor import Auditor
+from replicas.replica.core import Replica
+from replicas.replica.peer_messages import Account
+from tests.faults.sim.group.simulation import World
+from tests.faults.sim.runner import DRAWN
+from tests.faults.sim.runner import world_of as drawn_world
+
+pytestmark = pytest.mark.deep
+
+SEEDS = range(int(os.environ.get("AUDIT_SEEDS") or 8))
+AUDIT_MS = 300
+
+
+def world_of(seed: int) -> World:
+    """A world in which a leader has the states compared several times a second."""
+    world = drawn_world(DRAWN.plan(seed))
+    for program in world.programs.values():
+        program.audit_ms = AUDIT_MS
+    return world
+
+
+@pytest.fixture
+def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The slots of all accounts that anybody has told another."""
+    slots: list[int] = []
+    hears = Auditor.heard
+
+    def noted(auditing: Auditor, source: int, account: Account) -> None:
+        slots.append(account.slot)
+        hears(auditing, source, account)
+
+    monkeypatch.setattr(Auditor, "heard", noted)
+    return slots
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_sound_replica_is_found_wrong(seed: int, heard: list[int]) -> None:
+    """Crashes, lost messages, damaged disks, restarts from snapshots in the middle of all: the states are the same."""
+    world = world_of(seed)
+    world.run()  # a verdict ends it
+    assert len(set(heard)) > 5
+    cores = [host.core for host in world.hosts.values() if isinstance(host.core, Replica)]
+    assert not any(core._auditor._reported_parts or core._auditor._reported for core in cores)

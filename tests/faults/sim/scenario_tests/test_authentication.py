@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Worlds with guests, and what one of them has found."""
+
+from __future__ import annotations
+
+import logging
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from dthreading.wire.auth.grants import Grant, key_of
+from dthreading.wire.auth.handshake import Binding, Connector
+from dthreading.wire.auth.keys import Key, Keys
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.framing import frame
+from dthreading.wire.messages import BoundChallenge, Claim, Hello, Message, Proof, Role, Welcome
+from replicas.daemon.sockets.clients import Clients
+from replicas.daemon.sockets.connections import Outgoing, shared_buffer
+from tests.faults.sim.clients.network_clients import SOMETIMES, certificate_of
+from tests.faults.sim.group.authenticating_replica import File, Wire
+from tests.faults.sim.group.plan import GUARDED_EVERY, GUARDED_FIRST
+from tests.faults.sim.runner import DRAWN, run_group
+
+OLD, NEW = b"o" * 32, b"n" * 32
+
+
+class Door:
+    """One connection to a replica's `Clients`, and the file that these read."""
+
+    def __init__(self, binding: Binding) -> None:
+        self.keys = Keys.of(OLD)
+        self.file = File(lambda: self.keys)
+        self.complaints: list[tuple[int, str]] = []
+        self.heard: list[Any] = []
+        host: Any = SimpleNamespace(
+            now_s=lambda: 0.0,
+            on_connection_accepted=lambda: None,
+            welcome=lambda: Welcome("c", 1, "", ()),
+            client_gone=lambda _: None,
+        )
+        limiter: Any = SimpleNamespace(warn=lambda _, why, level=logging.WARNING: self.complaints.append((level, why)))
+        self.outgoing = Outgoing(lambda _: None)
+        clients = Clients(host, self.outgoing, self.file, limiter, 10)
+        self.wire = Wire(lambda body: self.heard.append(decode(body)), binding=binding)
+        self.wire.protocol = clients.accept()
+        self.wire.protocol.connection_made(self.wire)
+
+    def say(self, message: Hello | Claim | Proof) -> Message | None:
+        """The answer; None: there is none."""
+        data = frame(encode(message))
+        shared_buffer[: len(data)] = data
+        self.wire.protocol.buffer_updated(len(data))
+        self.outgoing.flush()
+        return self.heard.pop() if self.heard else None
+
+
+def _granted() -> Key:
+    group = Key.of(OLD).group
+    text = str(Grant(group, "7", certificate=certificate_of(group).text.removeprefix("tls ")))
+    return Key(key_of(text, OLD), group, text)
+
+
+@pytest.mark.parametrize(
+    ("key", "then", "why"),
+    [
+        (Key.of(OLD), Keys.of(NEW), "its secret was replaced"),
+        (_granted(), Keys.of(OLD)._replace(revoked=frozenset({"7"})), "the grant 7 was revoked"),
+        (_granted(), Keys.of(OLD, NEW), ""),
+    ],
+)
+def test_a_secret_file_that_changes_in_a_handshake_counts(key: Key, then: Keys, why: str) -> None:
+    """Who was half in when the file was read again would have stayed for as long as he liked."""
+    binding = certificate_of(key.group)
+    door, connector = Door(binding), Connector(Role.CLIENT, key, bytes(16))
+    challenge = door.say(connector.hello(binding))
+    assert isinstance(challenge, BoundChallenge)
+    door.keys = then
+    assert door.file.reload()
+    answer = door.say(connector.challenged(challenge))
+    assert (answer is None) == door.wire.ended == bool(why)
+    said = [(level, line.partition(": ")[2]) for level, line in door.complaints]
+    assert said == ([(logging.INFO, why)] if why else []), "an operator wanted it: that is no alarm"
+
+
+def test_all_sorts_of_guests_come_and_hear_what_they_should() -> None:
+    """In one world that is run always."""
+    seen = run_group(GUARDED_FIRST).kernel.seen
+    assert not [what for what in SOMETIMES if not seen[what]]
+
+
+def test_guests_come_to_a_few_worlds() -> None:
+    """And all others are as they would be without."""
+    guarded = [seed for seed in range(20 * GUARDED_EVERY) if DRAWN.plan(seed).visits]
+    assert len(guarded) > 10
+    assert {seed % GUARDED_EVERY for seed in guarded} == {GUARDED_FIRST}
+
+
+@pytest.mark.deep
+def test_a_world_with_guests_is_repeated_by_its_seed() -> None:
+    """Keys, nonces and dates are drawn from it, too."""
+    assert run_group(GUARDED_FIRST).kernel.trace == run_group(GUARDED_FIRST).kernel.trace

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Worlds in which clients and replicas share machines, so that a replica sees a client's process die.
+
+All that holds in other worlds holds in these, though sessions end while their clients' last words are on their way. In
+the end everybody dies at one time, and is gone before any lease is. NEIGHBOUR_SEEDS in the environment is how many
+worlds there are; CI runs a few.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from functools import partial
+from typing import Final
+
+import pytest
+
+from replicas.replica.core import Replica
+from replicas.replica.leases.local_sessions import ELSEWHERE_MS
+from tests.faults.sim.clients.client import SimulatedClient
+from tests.faults.sim.group.plan import Mishap, Part, Plan, drawn
+from tests.faults.sim.group.simulation import TTL_MS, World
+from tests.faults.sim.runner import MENU
+
+SEEDS = range(int(os.environ.get("NEIGHBOUR_SEEDS") or 8))
+TROUBLE_US: Final = 20_000_000
+DEATHS: Final = 12
+LOOK_US: Final = 20_000
+"""How soon a machine's kernel tells of a death, at most."""
+
+GONE_MS: Final = ELSEWHERE_MS + 300
+"""So soon after their deaths the log must have said so, where all is well. A follower looks with each heartbeat."""
+
+
+class Neighbourhood(World):
+    """Each client runs on the machine of some replica, wherever it is connected."""
+
+    def run(self) -> None:
+        self.machines: dict[SimulatedClient, int] = {}
+        for number, program in self.programs.items():
+            program.machine_id = b"machine %d" % number
+        self.kernel.at(LOOK_US, self._look)
+        super().run()
+
+    def _play(self, part: Part) -> None:
+        super()._play(part)
+        client = self.everyone[-1]
+        machine = self.machines[client] = random.Random(f"{self.plan.seed}/{client.name}").choice([*self.programs])
+        client.line.machine_id = b"machine %d" % machine
+
+    def _look(self) -> None:
+        """The kernels tell of those who died."""
+        self.kernel.at(LOOK_US, self._look)
+        dead = {client.node for client in self.everyone if not client.alive}
+        for host in self.hosts.values():
+            for session, process in host.program.watched.items():
+                if process in dead:
+                    host.program.watched[session] = 0
+                    host.do(partial(self._tell, session=session))
+
+    @staticmethod
+    def _tell(core: object, session: int) -> None:
+        if isinstance(core, Replica):
+            core.process_ended(session)
+
+
+def plan_of(seed: int) -> Plan:
+    """A drawn world, and clients that are killed in the middle of all."""
+    luck = random.Random(f"{seed}/deaths")
+    deaths = [
+        Mishap(f"k{number}", luck.randrange(TROUBLE_US), "kill client", luck.getrandbits(32))
+        for number in range(DEATHS)
+    ]
+    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), trouble_us=TROUBLE_US, core_only=False)
+    return plan._replace(mishaps=(*plan.mishaps, *deaths))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.deep
+def test_the_dead_are_gone_before_their_leases(seed: int) -> None:
+    """Those whose machine has a replica: some have lost theirs for good."""
+    world = Neighbourhood(plan_of(seed))
+    world.run()
+    assert GONE_MS < TTL_MS * 2 // 3, "or a lease would have ended by itself, some time after its last keepalive"
+    seen = [client for client in world.clients if world.hosts[world.machines[client]].alive and client.session.id]
+    for client in world.clients:
+        client.kill()
+    world.kernel.run_until(world.kernel.now_us + GONE_MS * 1000)
+    living = next(host.core for host in world.hosts.values() if host.alive and host.core.paxos.leads).machine.sessions
+    assert seen
+    assert [client.name for client in seen if client.session.id in living] == []

@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Locks and semaphores that stay in their processes, whose threads are stopped between any two lines."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.sim.checkers.test_checkers import Group
+from tests.faults.sim.runner import KEEPING, run_group
+from tests.replicas.machine.random_log import check
+
+SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 12))]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_what_is_kept_has_no_holder_too_many(seed: int) -> None:
+    """And fences grow, a free lock is not refused, none is lost without its session, and none stays held."""
+    assert run_group(seed, KEEPING).kernel.seen["keeping: a local hold"]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_semaphore_does_what_its_model_does_whatever_is_said(seed: int) -> None:
+    """Also what no client would say. A replica that starts from a snapshot at any slot comes to the same state."""
+    luck, group = random.Random(seed), Group()
+    (machine,) = group.machines
+    machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
+    numbers: dict[tuple[int, int], int] = {}
+    kept = 0
+    for step in range(1500):
+        if len(machine.sessions) < 2:
+            group.says(wire.Open(b"%d" % step, 2000, "simulated", ""))
+        session = luck.choices([*machine.sessions.values()], (6, 1))[0]
+        call_slot, token, way = luck.randrange(4), 2 * session.id + luck.randrange(2), luck.random()
+        number = numbers.get((session.id, call_slot), 0)
+        word: wire.ToReplica
+        if not session.handles:
+            kind = ("Semaphore", "BoundedSemaphore")[seed % 2]
+            word = wire.Attach(session.id, step + 1, "simulated", str(step // 50), kind, (seed % 3 + 1,), 0, True)
+        elif way < 0.02:
+            word = wire.Close(session.id)
+        elif way < (0.05 if session is next(iter(machine.sessions.values())) else 0.7):
+            word = wire.Detach(session.id, *session.handles)
+        elif way > 0.8:
+            word = wire.Withdraw(session.id, call_slot, number, luck.random() < 0.7)
+        else:
+            numbers[session.id, call_slot] = number + 1
+            calls = {
+                "acquire": (luck.random() < 0.6,),
+                "release": (1, session.id),
+                "keep": (token,),
+                "give_back": (token, luck.randint(-1, 4)),
+                "value": (),
+            }
+            (operation,) = luck.choices([*calls], (3, 2, 4, 4, 1))
+            word = wire.Call(session.id, call_slot, number + 1, *session.handles, operation, calls[operation], False)
+        group.machines[1:] = [Machine.restore([machine.dump()])] if step % 5 == 0 else group.machines[1:]
+        group.says(word)
+        check(machine)
+        assert machine.dump() == group.machines[1].dump()
+        kept += any(known.kept for known in machine.registry.objects.values())
+    assert kept > 50

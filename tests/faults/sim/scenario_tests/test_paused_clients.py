@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Worlds in which programs stand still for longer than their leases, and execute themselves anew.
+
+All that programs are promised elsewhere holds here, and nobody ever relies on a session that the log has ended.
+STANDING_SEEDS in the environment is how many worlds there are; CI runs a few.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import pytest
+
+import dthreading
+from dthreading._client.settings.config import PATIENCE_S
+from dthreading._system.nonces import RANDOM_BYTES, marked, nonce
+from dthreading.errors import LockLost
+from replicas.replica.core import Replica
+from tests.faults.sim.clients.processes import Process
+from tests.faults.sim.clients.programs import LOSSES, PROGRAMS, Program
+from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.scenarios.user_programs import TROUBLE_US, ProgramsWorld, plan_of
+
+SEEDS = range(int(os.environ.get("STANDING_SEEDS") or 4))
+LOOK_US: Final = 5_000
+
+
+class Keeping(Program):
+    """Holds a lock for long: mostly one that nobody else wants, now and then one that all do."""
+
+    def __init__(self, *arguments: object) -> None:
+        super().__init__(*arguments)  # type: ignore[arg-type]
+        self._latest: dict[str, int] = {}
+        """By lock, the fence that was granted last."""
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        own = process.name.partition(".")[0]
+        return partial(self._turn, process, luck, dthreading.Lock(name=own), dthreading.Lock(name="wanted"))
+
+    def _turn(self, process: Process, luck: random.Random, own: dthreading.Lock, wanted: dthreading.Lock) -> None:
+        lock = own if luck.random() < 0.6 else wanted
+        with suppress(*LOSSES):
+            if not lock.acquire(luck.random() < 0.7):
+                return
+            try:
+                fence = lock.fence
+                assert fence is not None
+                assert fence > self._latest.get(lock.name, 0), "a grant that was over has counted"
+                self._latest[lock.name], still_s = fence, process.stood_still_s
+                process.sleep(luck.uniform(0.5, 3.0))
+                assert lock.fence == fence == self._latest[lock.name], "two holders"
+                if process.stood_still_s - still_s > process._ttl_ms / 1000:
+                    process.saw("went on with its lock")
+            except LockLost:
+                process.saw("lost its lock")
+            lock.release()
+
+
+class Standing(ProgramsWorld):
+    """Its clients say which process and program they are, and wait for the group's word when they have stood still."""
+
+    def run(self) -> None:
+        self.kernel.at(LOOK_US, self._look)
+        super().run()
+
+    def _play(self, part: Part) -> None:
+        super()._play(part)
+        process = self.everyone[-1]
+        assert isinstance(process, Process)
+        luck, number = self.kernel.luck(f"nonces {process.name}"), int(part.name[1:])
+        # Whoever takes the place of another is the same process, with another program.
+        fresh = partial(marked, began=1, stack=16 * process.node)
+        process.line.dialer._new_nonce = lambda: nonce(fresh(luck.randbytes(RANDOM_BYTES)), b"elsewhere", number)
+        process.line._follows = process.line._follows or luck.random() < 0.7
+        process.session._doubt_s = PATIENCE_S
+        process._service._sleep = process.sleep
+
+    def _strike(self, kind: str, luck: random.Random) -> None:
+        if kind == "breakpoint":
+            luck.choice(self.clients).pause(int(luck.uniform(0.9, 2.5) * self.ttl_us))
+        else:
+            super()._strike(kind, luck)
+
+    def _look(self) -> None:
+        self.kernel.at(LOOK_US, self._look)
+        for process in self.clients:
+            if process.session.runs(process.now()):
+                assert process.session.id in self.watch.reference.sessions, f"{process.name} relies on what has ended"
+        for host in self.hosts.values():
+            if isinstance(host.core, Replica) and host.core._leadership is not None:
+                for session in host.core._leadership.grace.spared:
+                    self.watch.streams.heard.pop(session, None)  # it need not end for its silence
+
+
+@pytest.fixture(autouse=True)
+def _programs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PROGRAMS, "keeping", Keeping)
+
+
+def _plan(seed: int) -> Plan:
+    luck, plan = random.Random(f"{seed}/standing"), plan_of(seed)
+    more = [
+        Mishap(f"s{number}", luck.randrange(TROUBLE_US), kind, luck.getrandbits(32))
+        for number, kind in enumerate(["breakpoint"] * 8 + ["kill client"] * 3)
+    ]
+    uses = ("keeping", *luck.sample(("nested", "leaving", "changing"), seed % 2))
+    return plan._replace(
+        mishaps=(*plan.mishaps[::2], *more), clients=tuple(part._replace(uses=uses) for part in plan.clients)
+    )
+
+
+def _worlds() -> Iterator[Counter[str]]:
+    for seed in SEEDS:
+        world = Standing(_plan(seed))
+        try:
+            world.run()
+        except AssertionError as error:
+            error.add_note(f"in the world of seed {seed}")
+            raise
+        yield world.kernel.seen
+
+
+def test_a_lock_is_kept_or_lost_and_never_has_two_holders() -> None:
+    seen = sum(_worlds(), start=Counter[str]())
+    assert seen["went on with its lock"]
+    assert seen["lost its lock"]

@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Readers and writers, in worlds where connections, leaders, sessions and processes end."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.runner import READ_WRITE, run_group
+
+SEEDS = 12
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
+def test_a_writer_is_alone_and_all_are_served_in_order(seed: int) -> None:
+    """The reference judges each entry of the log, and the program what its threads believe."""
+    seen = run_group(seed, READ_WRITE).kernel.seen
+    assert seen["read-write: readers met"]
+    assert seen["read-write: waited in vain"]

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Worlds with users' classes: that there are some, and what has to happen in them."""
+
+from __future__ import annotations
+
+from tests.faults.sim.group.plan import CLASSES_EVERY, CLASSES_FIRST
+from tests.faults.sim.runner import DRAWN, run_group
+
+MET = (
+    "object: a call failed half way",
+    "object: another call let one go on",
+    "object: its class was upgraded",
+    "object: something was due",
+    "object: an entry did not count",
+    "host: a call ended it",
+    "host: it died with its answers",
+    "Object.call: in vain",
+)
+
+
+def test_calls_of_all_sorts_are_made_and_judged() -> None:
+    """Each answer and each state is that of the plain class: else the world fails."""
+    seen = run_group(CLASSES_FIRST).kernel.seen
+    assert [what for what in MET if not seen[what]] == []
+
+
+def test_classes_come_to_a_few_worlds() -> None:
+    """And the others are as they would be without."""
+    having = {seed for seed in range(20 * CLASSES_EVERY) if DRAWN.plan(seed).brings}
+    assert len(having) >= 10
+    assert {seed % CLASSES_EVERY for seed in having} == {CLASSES_FIRST % CLASSES_EVERY}
+    assert min(having) == CLASSES_FIRST

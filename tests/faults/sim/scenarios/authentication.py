@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world with guests, who come by the network and show who they are. While all are at work the group's secret is
+changed in the three steps that docs/security.md names, one grant ends, and another is revoked.
+"""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
+
+from dthreading._client.connection import dialer
+from dthreading.wire.auth.keys import Keys
+from replicas.daemon.sockets import clients, revocation
+from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, GuardedWatch, Rightful
+from tests.faults.sim.clients.network_clients import EPOCH_S, Guest
+from tests.faults.sim.group.authenticating_replica import GUESTS, Clock, GuardedProgram
+from tests.faults.sim.group.simulation import TTL_MS, World
+
+if TYPE_CHECKING:
+    from tests.faults.sim.core.host import Host
+    from tests.faults.sim.group.replica import GroupProgram
+
+LOOK_US: Final = 200_000
+"""How often the operator looks whether all replicas have read their files."""
+
+
+class GuardedWorld(World):
+    """See above."""
+
+    watch: GuardedWatch
+
+    def _make_watch(self) -> GuardedWatch:
+        self.clock = Clock()
+        return GuardedWatch(self.kernel)
+
+    def _make_program(self, number: int, luck: random.Random) -> GuardedProgram:
+        program = GuardedProgram(self.watch, number, self.configuration, luck, **self._habits())
+        program.kernel, program.clock = self.kernel, self.clock
+        return program
+
+    def _install(self, number: int, program: GroupProgram, luck: random.Random) -> Host:
+        host = super()._install(number, program, luck)
+        assert isinstance(program, GuardedProgram)
+        program.host = host
+        return host
+
+    def run(self) -> None:
+        """With the clock and the chance of this world in the daemon."""
+        luck = self._luck = self.kernel.luck("guard")
+        trouble_us = self.plan.trouble_us
+        ends_s = EPOCH_S + luck.randint(trouble_us // 4, trouble_us) // 1_000_000
+        self.rightful = self.watch.rightful = Rightful(self.kernel, self.hosts, luck, ends_s)
+        for program in self.programs.values():
+            assert isinstance(program, GuardedProgram)
+            program.rightful = self.rightful
+        self.guests = [self._guest(number) for number in range(len(self.plan.visits))]
+        self._revoked: frozenset[str] = frozenset()
+        self._settled_us: int | None = None
+        rightful = self.rightful
+        self._steps = [(rightful.first, rightful.second), (rightful.second, rightful.first), (rightful.second,)]
+        self._secrets: tuple[bytes, ...] = (rightful.first,)
+        self.kernel.at(luck.randint(1_000_000, trouble_us // 2), self._change_secret)
+        self.kernel.at(luck.randint(1_000_000, trouble_us), self._revoke)
+        chance = SimpleNamespace(urandom=self.kernel.luck("nonces").randbytes)
+        with (
+            mock.patch.object(clients, "time", self.clock),
+            mock.patch.object(revocation, "time", self.clock),
+            mock.patch.object(clients, "os", chance),
+            mock.patch.object(dialer, "logger", SimpleNamespace(debug=self._told, warning=self._told)),
+        ):
+            super().run()
+
+    def _guest(self, number: int) -> Guest:
+        name, kind, seed = self.plan.visits[number]
+        network: Any = self.network
+        return Guest(
+            kind, seed, self.rightful, self._is_settled, self.kernel, network, GUESTS + number, [*self.hosts],
+            ttl_ms=TTL_MS, name=name,
+        )  # fmt: skip
+
+    def _told(self, text: str, *arguments: Any) -> None:
+        """A guest's log, where a dozen refusals a world are nothing that anybody has to read."""
+        self.kernel.note(text % arguments)
+
+    # --- the operator
+
+    def _write(self) -> None:
+        """Copies the file to all replicas, one after the other."""
+        keys = Keys.of(*self._secrets)._replace(revoked=self._revoked)
+        delay_us = 0
+        for replica in self.hosts:
+            self.kernel.at(delay_us, self.rightful.write, replica, keys)
+            delay_us += self._luck.randint(0, 100_000)
+        self._written_us = self.kernel.now_us + delay_us
+
+    def _revoke(self) -> None:
+        self._revoked = frozenset(guest.name for guest in self.guests if guest.what == "a grant that is revoked")
+        self.kernel.note("the grant is revoked")
+        self._write()
+
+    def _change_secret(self) -> None:
+        if not self._steps:
+            self._settled_us = self.kernel.now_us
+            return
+        self._secrets = self._steps.pop(0)
+        self.kernel.note("the next step to another secret")
+        self._write()
+        self.kernel.at(LOOK_US, self._look)
+
+    def _look(self) -> None:
+        """Go on when each replica says that it has read the file; one that is down will read it when it starts."""
+        guards = [program.guard for program in self.programs.values() if isinstance(program, GuardedProgram)]
+        keys = Keys.of(*self._secrets).all
+        has_read = all(
+            guard is None or (guard.file.keys is not None and guard.file.keys.all == keys) for guard in guards
+        )
+        if self.kernel.now_us < self._written_us or not has_read:
+            self.kernel.at(LOOK_US, self._look)
+            return
+        self.rightful.present = self._secrets[0]
+        self.kernel.at(self._luck.randint(LOOK_US, 3_000_000), self._change_secret)
+
+    # --- peace
+
+    def _is_settled(self) -> bool:
+        """Whether everybody's right is what it will be for ever, and has been for a while."""
+        since_us = max(self._settled_us or 0, int((self.rightful.ends_s - EPOCH_S) * 1e6))
+        settled = self._settled_us is not None and self.kernel.now_us > since_us + 2 * SERVED_ON_US
+        return self.scene.peace and settled
+
+    def _all_is_well(self) -> bool:
+        return all(guest.finished for guest in self.guests) and super()._all_is_well()
+
+    def describe(self) -> str:
+        """And the guests."""
+        guests = [f"{guest.name} has {guest.what}, and waits in {guest.waits_in}" for guest in self.guests]
+        return "\n".join([super().describe(), *guests])

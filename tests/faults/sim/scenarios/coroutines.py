@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world in which each process runs an event loop, whose tasks are cancelled at random while the group has trouble.
+
+The loop is asyncio's own but for its clock and its sleep. What it runs, and what must hold, is in
+tests/dthreading/asyncio/random_cancellation.py.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable, Coroutine, Iterable
+from types import SimpleNamespace
+from typing import Any, ClassVar, Final
+from unittest import mock
+
+from dthreading._client.calls import event_loops
+from dthreading.asyncio import async_proxies
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.dthreading.asyncio.random_cancellation import Rounds
+from tests.faults.sim.clients.processes import Process
+from tests.faults.sim.clients.programs import Program
+from tests.faults.sim.core.virtual_threads import Gone
+from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.scenarios import user_programs
+from tests.faults.sim.scenarios.user_programs import ProgramsWorld
+
+__all__ = ["CoroutinesWorld", "plan_of", "run_loop"]
+
+TROUBLE_US: Final = 8_000_000
+
+BRIEF: Final = ("hang up", "hang up", "hang up", "hand over")
+"""Mishaps that a session outlives: what is said again on a new connection must keep its order."""
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed: that of programs, shorter, and with more connections that end."""
+    plan, luck = user_programs.plan_of(seed), random.Random(f"{seed}/coroutines")
+    strikes = [strike for strike in plan.mishaps if strike.at_us < TROUBLE_US and seed % 2]
+    strikes += [
+        Mishap(f"m{100 + number}", luck.randrange(TROUBLE_US), luck.choice(BRIEF), luck.getrandbits(32))
+        for number in range(20)
+    ]
+    return plan._replace(
+        trouble_us=TROUBLE_US,
+        delay_us=luck.choice(((100, 3_000), (1_000, 10_000))),
+        clients=tuple(Part(f"c{number}", ("cancelling",), 0.0) for number in (1, 2)),
+        mishaps=tuple(strikes),
+        coroutines=True,
+    )
+
+
+class _Loop(asyncio.BaseEventLoop):
+    """In the time of a simulated process."""
+
+    def __init__(self, process: Process) -> None:
+        super().__init__()
+        self._process = process
+        self._woken = _thread.allocate_lock()
+        self._woken.acquire()
+        self._selector = SimpleNamespace(select=self._sleep)
+        self._clock_resolution = 1e-6
+
+    def time(self) -> float:
+        return self._process.now()
+
+    def _sleep(self, most_s: float | None) -> None:
+        self._process.thread()
+        if most_s != 0 and self._woken.locked():
+            self._process.sleep(-1 if most_s is None else most_s, self._woken)
+        self._woken.acquire(False)
+
+    def _write_to_self(self) -> None:
+        if self._woken.locked():
+            self._woken.release()
+
+    def _process_events(self, _: Any) -> None:
+        pass
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Tasks of a process that was killed are left pending, and those of a void round with their errors."""
+
+
+def run_loop(process: Process, main: Coroutine[Any, Any, None]) -> None:
+    """`asyncio.run`, in a thread of that process."""
+    loop = _Loop(process)
+    try:
+        loop.run_until_complete(main)
+    finally:
+        for task in sorted(asyncio.all_tasks(loop), key=lambda task: int(task.get_name().partition("-")[2])):
+            with contextlib.suppress(Gone, Exception):  # here, where `dthreading` is this process's
+                task.get_coro().close()
+        loop.close()
+
+
+class Cancelling(Program):
+    """Round after round."""
+
+    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        rounds = Rounds(process.name, luck, 0.01, process.sleep)
+
+        async def play() -> None:
+            while self.scene.busy():
+                await rounds.one()
+                await asyncio.sleep(0.001)
+
+        def run() -> None:
+            try:
+                run_loop(process, play())
+            finally:
+                for what, times in rounds.seen.items():
+                    self.scene.saw(f"coroutines: {what}", times)
+
+        yield run
+
+
+class CoroutinesWorld(ProgramsWorld):
+    """See above."""
+
+    kinds: ClassVar = {"cancelling": Cancelling}
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        """What processes that were killed have said is not waited for at the end of the real one."""
+        unheard = SimpleNamespace(warning=lambda *_, **__: None, error=lambda *_: None)
+        with (
+            mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
+            mock.patch.object(async_proxies, "logger", unheard),
+        ):
+            super().run()

@@ -1,0 +1,283 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world whose threads and tasks take locks and permits in any order, so that they deadlock all the time.
+
+They keep a book of who has and who wants what, and all that is said of deadlocks is held against that. A third of the
+worlds are calm: there a report is true to the moment, none is late, and the youngest raises. The others have trouble,
+and may be told of a deadlock for as long as it takes to hear that it is over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple
+from unittest import mock
+
+import dthreading
+import dthreading._client.process.task_waits  # which a process loads late, and a bug may be planted in
+import dthreading.asyncio
+from dthreading._client.calls import runtime
+from dthreading._client.connection import deadlock_reports, long_waits
+from dthreading._client.primitives import locks, with_statement
+from dthreading._client.process import thread_ids
+from dthreading._client.settings import config
+from dthreading._system.nonces import marked
+from replicas.replica.core import Replica
+from tests.faults.sim.clients import processes
+from tests.faults.sim.clients.processes import Process, wait
+from tests.faults.sim.clients.programs import LOSSES
+from tests.faults.sim.core import virtual_threads
+from tests.faults.sim.group.plan import Part, Plan
+from tests.faults.sim.scenarios import coroutines, user_programs
+from tests.faults.sim.scenarios.coroutines import CoroutinesWorld, run_loop
+
+__all__ = ["DeadlocksWorld", "plan_of"]
+
+ROOM: Final = {"a": 1, "b": 1, "c": 1, "permits": 2}
+"""The objects, and for how many each has room."""
+
+LOOK_US: Final = 100_000
+MOMENT_US: Final = 50_000
+"""What a few messages take."""
+HEARTBEAT_US: Final = 200_000
+"""So much later a follower may hear that something is chosen."""
+LATE_US: Final = 4_000_000
+"""By then a deadlock is found and ended."""
+STALE_US: Final = 8_000_000
+"""What a replica that is cut off, or a process that has lost its session, may be behind."""
+
+THREADS_FROM: Final = 10**9
+"""Their numbers: tasks take theirs from the count of the real process."""
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed: calm, or with connections and leaders that change, or with outages."""
+    plan = user_programs.plan_of(seed)
+    brief = tuple(one._replace(at_us=3 * one.at_us) for one in coroutines.plan_of(2 * seed).mishaps)
+    return plan._replace(
+        delay_us=(100, 3_000),
+        clients=tuple(Part(f"c{number}", (), 0.0) for number in (1, 2, 3)),
+        mishaps=((), brief, plan.mishaps)[seed % 3],
+        deadlocks=True,
+    )
+
+
+class Party(NamedTuple):
+    """A thread or task."""
+
+    process: Process
+    name: str
+
+
+class Want(NamedTuple):
+    """A wait without a timeout."""
+
+    name: str
+    since_us: int
+
+
+class DeadlocksWorld(CoroutinesWorld):
+    """See above."""
+
+    def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, story)
+        self._has: dict[str, list[Party]] = {name: [] for name in ROOM}
+        self._wants: dict[Party, Want] = {}
+        self._since_us: dict[frozenset[tuple[Party, Want]], int] = {}
+        """The deadlocks that there are."""
+        self._last: dict[Party, tuple[int, int]] = {}
+        """When each was last in one, and when the youngest of that one had come."""
+        self._losses, self._lost_us = 0, -STALE_US
+        self._slack_us = STALE_US if plan.mishaps else MOMENT_US
+        self._current: Process | None = None
+        """That which hears something just now."""
+
+    def run(self) -> None:
+        self.kernel.at(LOOK_US, self._look)
+        with (
+            mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
+            mock.patch.object(with_statement, "logger"),
+            mock.patch.object(locks, "logger"),
+            mock.patch.multiple(long_waits, logger=SimpleNamespace(is_enabled=lambda _: False), _wait=wait, endless={}),
+            mock.patch.object(thread_ids, "_OURS", (thread_ids._OURS, processes.__file__, virtual_threads.__file__)),
+        ):
+            super().run()
+
+    def _play(self, part: Part) -> None:
+        super()._play(part)
+        process: Any = self.clients[-1]
+        process._own[config, "_bound"] = settings = process._own[config, "_bound"]._replace(on_deadlock="raise")
+        (client,) = process._own[runtime, "_clients"].values()
+        client._sleep = partial(long_waits.sleep, settings=settings)
+        fresh, heard = process.line.dialer._new_nonce, process.line.heard
+        process.line.dialer._new_nonce = lambda: marked(fresh(), 0, 0)
+
+        def hears(*arguments: Any) -> Any:
+            self._current = process
+            with process._in_place():
+                return heard(*arguments)
+
+        process.line.heard = hears
+        for program in (self._thread, self._tasks, *self._signalling(process)):
+            number = self.scene.thread_number()
+            party, luck = Party(process, str(number)), self.kernel.luck(f"party {number}")
+            process.run(partial(program, party, luck), THREADS_FROM + number)
+
+    # --- the programs
+
+    def _names(self, luck: random.Random) -> list[str]:
+        """One may stand twice, unless holds get lost: the second release would be of somebody else's."""
+        return luck.sample([*ROOM], 2) if self.plan.mishaps else luck.choices([*ROOM], [*ROOM.values()], k=2)
+
+    def _thread(self, me: Party, luck: random.Random) -> None:
+        objects = _objects(dthreading)
+
+        def take(names: list[str]) -> None:
+            me.process.sleep(_work_s(luck))
+            if not names:
+                return
+            name, *rest = names
+            with contextlib.ExitStack() as held:
+                if luck.random() < 0.15:
+                    if not objects[name].acquire(timeout=luck.uniform(3, 5)):
+                        return
+                    held.callback(objects[name].release)
+                else:
+                    with self._wanting(me, name):
+                        held.enter_context(objects[name])
+                with self._having(me, name):
+                    take(rest)
+
+        while self.scene.busy():
+            me.process.sleep(luck.uniform(0, 2))
+            with contextlib.suppress(dthreading.Deadlock, *LOSSES):
+                take(self._names(luck))
+
+    def _tasks(self, me: Party, luck: random.Random) -> None:
+        async def take(objects: dict[str, Any], names: list[str]) -> None:
+            await asyncio.sleep(_work_s(luck))
+            if not names:
+                return
+            name, *rest = names
+            async with contextlib.AsyncExitStack() as held:
+                if luck.random() < 0.15:
+                    async with asyncio.timeout(luck.uniform(3, 5)):
+                        await held.enter_async_context(objects[name])
+                else:
+                    with self._wanting(me, name):
+                        await held.enter_async_context(objects[name])
+                with self._having(me, name):
+                    await take(objects, rest)
+
+        async def play() -> None:
+            objects = _objects(dthreading.asyncio)
+            while self.scene.busy():
+                await asyncio.sleep(luck.uniform(0, 2))
+                task = asyncio.ensure_future(take(objects, self._names(luck)))
+                if luck.random() < 0.4:  # which ends a deadlock at any stage of its discovery
+                    task.get_loop().call_later(luck.uniform(0.5, 4), task.cancel)
+                with contextlib.suppress(asyncio.CancelledError, TimeoutError, dthreading.Deadlock, *LOSSES):
+                    await task
+
+        run_loop(me.process, play())
+
+    def _signalling(self, process: Process) -> Iterable[Callable[[Party, random.Random], None]]:
+        """One thread waits for a lock that it has itself, and another releases that. It is in no book."""
+
+        def waits(*_: object) -> None:
+            signal = dthreading.Lock(name=process.name)
+            signal.acquire()
+            signal.acquire()
+            signal.release()
+
+        def releases(*_: object) -> None:
+            process.sleep(2 * LATE_US / 1e6)
+            dthreading.Lock(name=process.name).release()
+
+        return () if self.plan.mishaps else (waits, releases)
+
+    # --- the book
+
+    @contextlib.contextmanager
+    def _wanting(self, me: Party, name: str) -> Iterator[None]:
+        self._wants[me] = want = Want(name, self.kernel.now_us)
+        try:
+            self._note()
+            yield
+        except dthreading.Deadlock:
+            self._judge([me], "raises")
+            if not self.plan.mishaps:
+                assert want.since_us + MOMENT_US > self._last[me][1], "another than the youngest raises"
+            raise
+        finally:
+            self._note()
+            del self._wants[me]
+
+    @contextlib.contextmanager
+    def _having(self, me: Party, name: str) -> Iterator[None]:
+        self._has[name].append(me)
+        try:
+            yield
+        finally:
+            self._has[name].remove(me)
+
+    def _behind(self, first: Party) -> list[Party]:
+        """All whom it waits for, however indirectly; nobody if one of them may go on."""
+        parties = [first]
+        for party in parties:
+            want = self._wants.get(party)
+            if want is None or len(self._has[want.name]) < ROOM[want.name]:
+                return []
+            parties += [other for other in dict.fromkeys(self._has[want.name]) if other not in parties]
+        return parties
+
+    def _note(self) -> None:
+        now_us, former, self._since_us = self.kernel.now_us, self._since_us, {}
+        for party in self._wants:
+            parties = self._behind(party)
+            if parties and all(party in self._behind(other) for other in parties):
+                deadlock = frozenset((one, self._wants[one]) for one in parties)
+                self._since_us[deadlock] = former.get(deadlock, now_us)
+                self._last[party] = now_us, max(want.since_us for _, want in deadlock)
+        losses = sum(one.losses + (not one.alive) for one in self.everyone if isinstance(one, Process))
+        if losses != self._losses:
+            self._losses, self._lost_us = losses, now_us
+
+    # --- the judge
+
+    def _judge(self, parties: Iterable[Party], what: str, behind_us: int = 0) -> None:
+        """One of them is said to be in a deadlock."""
+        parties = list(parties)
+        self._note()
+        now_us = self.kernel.now_us
+        if now_us >= self._lost_us + STALE_US:  # else the book has holds that the group has not, or the other way round
+            last_us = max((self._last[party][0] for party in parties if party in self._last), default=-STALE_US)
+            assert last_us + self._slack_us + behind_us >= now_us, "a deadlock is reported that is none"
+            self.scene.saw(f"deadlocks: {what}")
+
+    def _warned(self, text: str, *arguments: object) -> None:
+        self._told(text, *arguments)
+        self._judge((party for party in self._wants if party.process is self._current), "warns")
+
+    def _look(self) -> None:
+        self._note()
+        for host in self.hosts.values():
+            for deadlock in host.core.deadlocks.shown() if isinstance(host.core, Replica) else ():
+                for label in (one["label"] for one in deadlock["waits"]):
+                    self._judge((party for party in self._last if party.process.name == label), "shown", HEARTBEAT_US)
+        if not self.plan.mishaps:
+            assert all(self.kernel.now_us < at + LATE_US for at in self._since_us.values()), "a deadlock is missed"
+        self.kernel.at(LOOK_US, self._look)
+
+
+def _work_s(luck: random.Random) -> float:
+    """Now and then for so long that those who wait for it are looked at."""
+    return luck.uniform(0, 0.3) if luck.random() < 0.9 else 4.0
+
+
+def _objects(module: Any) -> dict[str, Any]:
+    return {name: module.Lock(name=name) if n == 1 else module.Semaphore(n, name=name) for name, n in ROOM.items()}

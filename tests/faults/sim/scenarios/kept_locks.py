@@ -1,0 +1,305 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world in which each process keeps a lock or semaphore that it uses busily, and now and then asks for the other's.
+
+Threads are stopped between any two lines of what they run of it, and struck by Ctrl-C there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import random
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from types import FrameType
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+from unittest import mock
+
+import dthreading
+from dthreading._client.calls import keep_protocol
+from dthreading._client.primitives import kept_locks, locks, signals
+from dthreading._client.proxies import holds, process_records
+from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.mutants.import_hook import PLANTED
+from tests.faults.sim.checkers.models.locks import Lock
+from tests.faults.sim.checkers.models.signals import Semaphore
+from tests.faults.sim.clients.processes import Process
+from tests.faults.sim.clients.programs import Program
+from tests.faults.sim.group.plan import Part, Plan
+from tests.faults.sim.scenarios import user_programs
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from tests.faults.sim.workloads.base import Scene
+
+__all__ = ["KeepingWorld", "plan_of"]
+
+TROUBLE_US: Final = 12_000_000
+USES: Final = 3
+"""In the place of the product's number: a world has more ends of keeping for its time."""
+STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, signals))
+PARTS: Final = ("c1", "c2")
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed. In every third one nothing goes wrong with replicas and processes; half have semaphores."""
+    plan = user_programs.plan_of(seed)
+    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < TROUBLE_US and seed % 3)
+    return plan._replace(
+        trouble_us=TROUBLE_US,
+        delay_us=(50, 300) if seed % 2 else (100, 3_000),
+        clients=tuple(Part(name, ("permits" if seed % 4 > 1 else "locks",), 0.02) for name in PARTS),
+        mishaps=strikes,
+        moments=tuple(strike.at_us for strike in strikes),
+        keeping=True,
+    )
+
+
+class Stops:
+    """What befalls one thread between two lines."""
+
+    def __init__(self, process: Process, luck: random.Random) -> None:
+        self._process, self._luck = process, luck
+        self._lines_to_strike = -1
+
+    @contextlib.contextmanager
+    def watching(self, *, strikes: bool) -> Iterator[None]:
+        """While the body runs. `strikes`: once at most, Ctrl-C does."""
+        self._lines_to_strike = self._luck.randint(1, 120) if strikes else -1
+        before = sys.gettrace()
+        sys.settrace(self._call)
+        try:
+            yield
+        except KeyboardInterrupt:
+            self._process.saw("keeping: interrupted")
+        finally:
+            sys.settrace(before)
+
+    @staticmethod
+    def may_strike() -> bool:
+        """Whether Ctrl-C is still to come for the calling thread."""
+        stops = getattr(sys.gettrace(), "__self__", None)
+        return isinstance(stops, Stops) and stops._lines_to_strike > 0
+
+    def _call(self, frame: FrameType, *_: object) -> Any:
+        return self._line if frame.f_code.co_filename.partition(PLANTED)[0] in STOPPED_IN else None
+
+    def _line(self, frame: FrameType, event: str, _argument: object) -> Any:
+        if event == "line" and self._process.alive:
+            # Whether a permit has gone to the group when its release is struck cannot be told.
+            if frame.f_code.co_qualname != "Semaphore.release" or "parts" not in frame.f_locals:
+                self._lines_to_strike -= 1
+                if not self._lines_to_strike:
+                    raise KeyboardInterrupt
+            if self._luck.random() < 0.04:
+                self._process.sleep(self._luck.choice((0.0, 0.0002, 0.002, 0.01)))
+        return self._line
+
+
+@dataclasses.dataclass
+class Guarded:
+    """What a lock guards."""
+
+    inside: dict[Process, int] = dataclasses.field(default_factory=dict)
+    """By process, how many sessions it had lost when its thread asked."""
+    fence: int = 0
+    users: int = 0
+    """Threads between the beginning of an acquire and the end of its release."""
+    begun: int = 0
+    """How often that has begun."""
+    quiet_us: int = 0
+    """From when on nothing is left of an interrupted call."""
+
+
+class Locks(Program):
+    """Up to four threads at the lock of their process, and one that visits the others'."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._is_calm = not scene._moments
+        self._guarded = {name: Guarded() for name in PARTS}
+        self._kinds = {name: scene.kernel.luck(name).choice((dthreading.Lock, dthreading.RLock)) for name in PARTS}
+
+    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        own = process.name.partition(".")[0]
+        for _ in range(luck.choice((1, 2, 4))):
+            yield partial(self._work, process, random.Random(luck.random()), own, think_s)
+        yield partial(self._visit, process, random.Random(luck.random()), next(name for name in PARTS if name != own))
+
+    def _make(self, name: str) -> Any:
+        return self._kinds[name](name=name)
+
+    def _places(self, name: str) -> int:
+        """How many may be inside."""
+        return 1
+
+    def _told(self, lock: Any) -> Any:
+        """What the threads of its own process have beside it."""
+        return dthreading.Condition(lock, name=f"{lock.name} told")
+
+    def _lock(self, name: str) -> Any:
+        lock = self._make(name)
+        lock._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        return lock
+
+    def _work(self, process: Process, luck: random.Random, name: str, think_s: float) -> None:
+        lock = self._lock(name)
+        told = self._told(lock)
+        proxies = [lock]  # all stay: the collector would end them at other moments in each run
+        while self.scene.busy():
+            if luck.random() < 0.03:
+                proxies.append(self._lock(name))
+            process.sleep(luck.uniform(0.3, 1.3) if luck.random() < 0.01 else luck.uniform(0, think_s))
+            self._turn(process, luck, proxies[-1], told)
+
+    def _visit(self, process: Process, luck: random.Random, name: str) -> None:
+        lock = self._lock(name)
+        while self.scene.busy():
+            process.sleep(luck.uniform(0.3, 1.5))
+            self._turn(process, luck, lock, None)
+            process.forget(lock._proxy_target)
+
+    def _turn(self, process: Process, luck: random.Random, lock: Any, told: Any) -> None:
+        guarded, stops = self._guarded[lock.name], Stops(process, luck)
+        is_quiet = guarded.quiet_us < self.scene.kernel.now_us and self._is_calm
+        is_free = is_quiet and guarded.users < self._places(lock.name)
+        guarded.users += 1
+        guarded.begun = begun = guarded.begun + 1
+        losses, way = process.losses, luck.random()
+        try:
+            if way < (0.8 if told else 0.3):
+                with stops.watching(strikes=way < 0.04), lock:
+                    self._hold(process, luck, lock, told, losses)
+                if way < 0.04:
+                    guarded.quiet_us = self.scene.kernel.now_us + 100_000
+                return
+            with stops.watching(strikes=False):
+                if lock.acquire(timeout=luck.choice((0, 0, 0.001, 0.1))):
+                    try:
+                        self._hold(process, luck, lock, told, losses)
+                    finally:
+                        lock.release()
+                else:
+                    assert not is_free or guarded.begun != begun, f"{process.name} was refused a free lock"
+        except (LockLost, GroupUnreachable, OutcomeUnknown):
+            assert not self._is_calm, "nothing has gone wrong"
+            assert process.losses or sys.exc_info()[0] is GroupUnreachable, f"{process.name} has lost no session"
+            process.saw("keeping: a lock was lost")
+        finally:
+            guarded.users -= 1
+
+    def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
+        """What is done with the lock held."""
+        guarded, way = self._guarded[lock.name], luck.random()
+        if told is not None and way < 0.01:
+            told.wait(0.01)
+        if process.losses != losses:
+            return
+        others = [other.name for other, before in guarded.inside.items() if other.alive and other.losses == before]
+        assert not others, f"{process.name} holds {lock.name}, and so does {others}"
+        guarded.inside[process] = losses
+        try:
+            if lock._proxy_holds.kept is not None and lock._proxy_holds.kept.holder(kept_locks.ANYBODY):
+                process.saw("keeping: a local hold")
+            process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
+            if 0.01 < way < 0.03:
+                fence = lock.fence
+                assert fence > guarded.fence or process.losses != losses, f"fence {fence} after {guarded.fence}"
+                guarded.fence = max(fence, guarded.fence)
+            elif 0.1 < way < 0.2:
+                assert lock.locked() or process.losses != losses
+            elif 0.2 < way < 0.3 and told is not None:
+                told.notify()
+            elif way > 0.7 and isinstance(lock, dthreading.RLock):
+                with lock:
+                    process.sleep(0.001)
+                assert lock._is_owned() or process.losses != losses
+        finally:
+            if guarded.inside.get(process) == losses:
+                del guarded.inside[process]
+
+
+class Permits(Locks):
+    """The same at semaphores."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._inside: dict[str, list[tuple[Process, int]]] = {name: [] for name in PARTS}
+
+    def _make(self, name: str) -> Any:
+        kind = dthreading.Semaphore if self._kinds[name] is dthreading.Lock else dthreading.BoundedSemaphore
+        return kind(self._places(name), name=name)
+
+    def _places(self, name: str) -> int:
+        return (self.scene.kernel.seed // 4 + PARTS.index(name)) % 3 + 1
+
+    def _told(self, lock: Any) -> Any:
+        return True
+
+    def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
+        with self._counted(process, lock, losses):
+            if (local := lock._proxy_taken.kept) is not None and local.holder(kept_locks.ANYBODY):
+                process.saw("keeping: a local hold")
+            process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
+            way = luck.random()
+            if way < 0.02:
+                assert lock._value < self._places(lock.name) or process.losses != losses
+            elif way < 0.15 and not Stops.may_strike():
+                self._take_another(process, luck, lock)
+
+    def _take_another(self, process: Process, luck: random.Random, lock: Any) -> None:
+        """Now and then a new thread gives it back."""
+        guarded, losses = self._guarded[lock.name], process.losses
+        guarded.users += 1
+        guarded.begun += 1
+
+        def give_back() -> None:
+            try:
+                lock.release()
+            finally:
+                guarded.users -= 1
+
+        if not lock.acquire(blocking=False):
+            guarded.users -= 1
+            return
+        with self._counted(process, lock, losses):
+            process.sleep(0.001)
+        if self._is_calm and luck.random() < 0.2:
+            process.run(give_back, self.scene.thread_number())
+        else:
+            give_back()
+
+    @contextlib.contextmanager
+    def _counted(self, process: Process, lock: Any, losses: int) -> Iterator[None]:
+        inside = self._inside[lock.name]
+        inside.append((process, losses))
+        try:
+            holders = [other.name for other, before in inside if other.alive and other.losses == before]
+            assert len(holders) <= self._places(lock.name), f"{holders} all have a permit of {lock.name}"
+            yield
+        finally:
+            inside.remove((process, losses))
+
+
+class KeepingWorld(user_programs.ProgramsWorld):
+    """See above."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = {"locks": Locks, "permits": Permits}
+    keep_locks = True
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        with (
+            mock.patch.object(process_records, "USES", USES),
+            mock.patch.multiple(kept_locks, USES=USES, USES_MAX=2 * USES),
+        ):
+            super().run()
+
+    def _all_is_well(self) -> bool:
+        """And nothing stays held, or kept; and no permit was given twice."""
+        models = self.watch.reference.objects.values()
+        assert not any(isinstance(model, Semaphore) and model.counts_things for model in models), "one permit too many"
+        return super()._all_is_well() and all(one.initial() for one in models if isinstance(one, Lock | Semaphore))

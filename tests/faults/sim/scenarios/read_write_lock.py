@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world of programs whose threads read and write under one ReadWriteLock, while outages are as long as leases."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar
+
+import dthreading
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.sim.checkers.invariants.documented_errors import heard
+from tests.faults.sim.clients.programs import LOSSES, NEVER, Program
+from tests.faults.sim.scenarios import user_programs
+from tests.faults.sim.scenarios.user_programs import ProgramsWorld
+
+if TYPE_CHECKING:
+    from dthreading._client.primitives.read_write_lock import Side
+    from dthreading._client.session.core import ClientSession
+    from tests.faults.sim.clients.processes import Process
+    from tests.faults.sim.group.plan import Plan
+    from tests.faults.sim.workloads.base import Scene
+
+__all__ = ["ReadWriteWorld", "plan_of"]
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed: that of programs, with this one alone."""
+    plan = user_programs.plan_of(seed)
+    return plan._replace(clients=tuple(part._replace(uses=("sharing",)) for part in plan.clients), read_write=True)
+
+
+class Sharing(Program):
+    """Nobody believes to write while another believes to be inside, each by his own clock."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._inside: dict[object, tuple[Process, ClientSession, bool]] = {}
+
+    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        for _ in range(2):
+            yield from super().threads(process, luck, think_s)
+
+    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, luck, dthreading.ReadWriteLock(name="shared"))
+
+    def _turn(self, process: Process, luck: random.Random, lock: dthreading.ReadWriteLock) -> None:
+        writes, limit = luck.random() < 0.35, luck.choice((NEVER, NEVER, 0.05, 1.0))
+        held = [lock.writer if writes else lock.reader]
+        with heard(process, "`acquire` of a lock or semaphore", within_s=None if limit < 0 else limit):
+            if not held[0].acquire(timeout=limit):
+                process.saw("read-write: waited in vain")
+                return
+        with suppress(*LOSSES):
+            self._stay(process, luck, held[0], writes=writes)
+            if luck.random() < 0.4:
+                with heard(process, "`acquire` of an `RLock` by the thread that holds it"):
+                    assert lock.reader.acquire()
+                held.append(lock.reader)
+                held.pop(0).release()
+                process.saw("read-write: went on as a reader" if writes else "read-write: read again")
+                self._stay(process, luck, held[0], writes=False)
+        for side in held:
+            with suppress(*LOSSES), heard(process, "`release` of a lock"):
+                side.release()
+
+    def _stay(self, process: Process, luck: random.Random, side: Side, *, writes: bool) -> None:
+        assert side.fence is not None  # or it raises LockLost
+        others = [
+            other_writes
+            for other, session, other_writes in self._inside.values()
+            if other.alive and session.holds(other.now())
+        ]
+        assert not (others if writes else any(others)), f"{process.name} enters, and others are inside: {others}"
+        self.scene.saw("read-write: readers met", bool(others))
+        self._inside[side] = process, process.session, writes
+        process.sleep(self.scene.until_trouble(luck) / luck.choice((1, 10)))
+        del self._inside[side]
+
+
+class ReadWriteWorld(ProgramsWorld):
+    """See above."""
+
+    kinds: ClassVar = {"sharing": Sharing}
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()

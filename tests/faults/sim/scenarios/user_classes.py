@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world with objects of users' classes, which programs bring while everybody is at work: first one text of a class,
+and later the next.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Final
+
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.sim.classes import VERSIONS, Version
+from tests.faults.sim.group.class_workers import ClassHosts
+from tests.faults.sim.group.join_requests import Questions
+from tests.faults.sim.group.replica import ConnectionEnded, ToClient
+from tests.faults.sim.group.simulation import World
+
+if TYPE_CHECKING:
+    from tests.faults.sim.group.plan import Bring
+
+__all__ = ["ClassesWorld"]
+
+BRINGERS: Final = 7_000
+"""Where they sit in the network."""
+AGAIN_US: Final = 100_000
+"""Until the next replica is asked, whatever the last one has said."""
+
+
+class Bringer:
+    """Asks one replica after the other for a class to be known, until one says that it is."""
+
+    def __init__(self, world: ClassesWorld, node: int, version: Version, seed: int) -> None:
+        self.over = False
+        self.said = ""
+        self._world = world
+        self._version = version
+        self._luck = random.Random(seed)
+        self._questions = Questions(
+            world.kernel.fresh, lambda to, message: world.network.send(node, to, message, message.connection)
+        )
+        world.network.attach(node, self._receive)
+
+    def ask(self) -> None:
+        """And again in a while."""
+        if not self.over:
+            about = ("simulated", self._version.number, self._version.program, False)
+            self._questions.ask(f"r{self._luck.choice([*self._world.hosts])}", "objects.add", about)
+            self._world.kernel.at(self._luck.randint(AGAIN_US, 5 * AGAIN_US), self.ask)
+
+    def _receive(self, source: int, message: ToClient | ConnectionEnded) -> None:
+        answer = self._questions.heard(message) if self._questions.owns(message) else None
+        if isinstance(answer, dict):
+            self.said = str(answer.get("say"))
+            newer = answer.get("refused") and "and this is version" in self.said
+            self.over = self.over or bool(answer.get("done") or newer)
+
+
+class ClassesWorld(World):
+    """See above."""
+
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        """They come at their moments."""
+        for number, program in self.programs.items():
+            program.class_hosts = ClassHosts(self, number)
+        self.bringers = [self._bringer(node, bring) for node, bring in enumerate(self.plan.brings, BRINGERS)]
+        super().run()
+
+    def _bringer(self, node: int, bring: Bring) -> Bringer:
+        bringer = Bringer(self, node, VERSIONS[bring.number], bring.seed)
+        self.kernel.at(bring.at_us, bringer.ask)
+        return bringer
+
+    def _all_is_well(self) -> bool:
+        return all(bringer.over for bringer in self.bringers) and super()._all_is_well()
+
+    def describe(self) -> str:
+        """And what those heard who bring classes."""
+        return "\n".join([super().describe(), *(f"a class is brought: {bringer.said}" for bringer in self.bringers)])

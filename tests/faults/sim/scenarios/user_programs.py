@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A world in which programs run, as users write them, and outages are as long as leases."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, ClassVar, Final
+from unittest import mock
+
+from dthreading._client.connection import dialer, session_events
+from tests.faults.sim import injectors
+from tests.faults.sim.clients.processes import Process
+from tests.faults.sim.clients.programs import PROGRAMS, Program
+from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.group.simulation import RATES, TTL_MS, World
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+__all__ = ["ProgramsWorld", "plan_of"]
+
+TROUBLE_US: Final = 30_000_000
+EVERY_US: Final = 4_000_000
+"""Between two mishaps, at most: sessions need time to be lost, and the next ones to hold something."""
+
+
+def plan_of(seed: int) -> Plan:
+    """The world of a seed."""
+    luck = random.Random(f"{seed}/programs")
+    now_us, strikes = 0, []
+    while (now_us := now_us + luck.randint(200_000, EVERY_US)) < TROUBLE_US:
+        (kind,) = luck.choices([*injectors.OUTAGES], [*injectors.OUTAGES.values()])
+        strikes.append(Mishap(f"m{len(strikes)}", now_us, kind, luck.getrandbits(32)))
+    return Plan(
+        seed=seed,
+        replicas=luck.choice((1, 3, 3)),
+        trouble_us=TROUBLE_US,
+        core_only=False,
+        delay_us=luck.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
+        straggle=0.0,
+        snapshot_every=luck.choice((50, 1_000_000)),
+        clients=tuple(Part(f"c{number}", tuple(PROGRAMS), luck.choice((0.1, 0.5))) for number in range(1, 4)),
+        mishaps=tuple(strikes),
+        moments=tuple(strike.at_us for strike in strikes),
+        programs=True,
+    )
+
+
+class ProgramsWorld(World):
+    """See above."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
+    keep_locks = False
+
+    def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, story)
+        self._programs: dict[str, Program] = {}
+
+    def run(self) -> None:
+        """And no thread is left over."""
+        told = SimpleNamespace(debug=self._told, info=self._told, warning=self._told, error=self._told)
+        try:
+            with mock.patch.object(dialer, "logger", told), mock.patch.object(session_events, "logger", told):
+                super().run()
+        finally:
+            for client in self.clients:
+                assert isinstance(client, Process)
+                client.end()
+
+    def _told(self, text: str, *arguments: object) -> None:
+        """A process's log."""
+        self.kernel.note(text % arguments)
+
+    def _play(self, part: Part) -> None:
+        life = sum(other.name.startswith(f"{part.name}.") for other in self.everyone)
+        process = Process(
+            self.watch.told.takes_for_undone,
+            self.kernel,
+            self.network,
+            1000 + len(self.everyone),
+            [*self.hosts],
+            ttl_ms=TTL_MS,
+            name=f"{part.name}.{life}",
+            rate=RATES[0] if self._at_the_edge else None,
+            keep_locks=self.keep_locks,
+        )
+        self.clients.append(process)
+        self.everyone.append(process)
+        self._parts[process] = part
+        for use in part.uses:
+            program = self._programs.get(use) or self._programs.setdefault(use, self.kinds[use](self.scene))
+            for thread in program.threads(process, self.kernel.luck(f"{process.name} {use}"), part.think_s):
+                process.run(thread, self.scene.thread_number())

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes: a depot whose users wait for each other, and a crew whose class changes meanwhile."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Generator, Iterable
+from typing import Any
+
+from dthreading._client.session import calls
+from tests.faults.sim.classes import CREWS, DATA, DEPOT, SIGHT, Version, made_of
+from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Thread
+from tests.faults.sim.workloads.base import Scene, Workload, target
+
+
+class Shared(Workload):
+    """An object of a class. Programs of an older version start again with the newer one, once they hear of it."""
+
+    versions: tuple[Version, ...]
+    made_with: tuple[Any, ...]
+
+    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+        for _ in range(2):
+            yield self._user(client, luck, think_s)
+
+    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+        version = 0
+        while self.scene.busy():
+            shared = target("Object", f"shared {self.name}", *made_of(self.versions[version], *self.made_with))
+            while self.scene.busy():
+                yield self.scene.thinks(luck, think_s)
+                outcome = yield from self._use(shared, luck)
+                if outcome.value == "class_mismatch":
+                    break
+                self.scene.pass_the_word(luck, client, shared, "look", asks=SIGHT)
+            client.session.detach(shared)
+            version = (version + 1) % len(self.versions)
+
+    def _use(self, shared: calls.Target, luck: random.Random) -> Generator[Ask, Outcome, Outcome]:
+        if luck.random() < 0.15:
+            return (yield Ask(shared, "look", SIGHT, calls.READ))
+        if luck.random() < 0.01:
+            return (yield Ask(shared, "reset", (), calls.CALL))
+        name, values, policy = self._drawn(luck)
+        patience = luck.choice((0.05, 0.5, 3.0)) if policy.parks else None
+        return (yield Ask(shared, "call", (name, DATA.dumps(values)), policy, patience))
+
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+        """A call: its method, the arguments, and whether it may wait."""
+        raise NotImplementedError
+
+
+class Storing(Shared):
+    """Nothing that was stored is given out twice, or in another order."""
+
+    versions = (DEPOT,)
+    made_with = (2,)
+
+    def __init__(self, name: str, scene: Scene) -> None:
+        super().__init__(name, scene)
+        self._items = 0
+
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+        self._items += 1
+        drawn = luck.random()
+        if drawn < 0.02:
+            return "crash", [], calls.CALL
+        if drawn < 0.1:
+            return "spoil", [self._items], calls.CALL
+        return ("put", [self._items], calls.CALL_GUARDED) if drawn < 0.55 else ("take", [], calls.CALL_GUARDED)
+
+
+class Sailing(Shared):
+    """A gate and leases, of which some outlast their holders and others do not."""
+
+    versions = CREWS
+    made_with = (2, 1.5)
+
+    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+        return luck.choice(("meet", "lease", "lease")), [], calls.CALL_GUARDED

@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private objects among threads that take turns (`baton`): while local, their locks and clocks are the baton's.
+
+Everything else is the product's, and the standard library's as it is imported.
+"""
+
+from __future__ import annotations
+
+import _thread
+import queue
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, ClassVar
+from unittest import mock
+
+from dthreading._client.local import conditions, locks, monitor, signals, simple_queue
+from dthreading._client.proxies import local
+from tests.faults.stateful.scheduler import Baton, BatonLock, FreeLock, Worker, current
+
+POLL_S = 1e6
+"""How often a local waiter checks whether the lock has moved. Never by himself in a duel, since he stands
+behind others then: `Baton.expire` has him look.
+"""
+
+
+class BatonRLock(BatonLock):
+    """`_thread.RLock` among workers. Whoever is handed it has it before his turn comes."""
+
+    def __init__(self, baton: Baton) -> None:
+        super().__init__(baton)
+        self._owner = self._count = 0
+        self._idents: dict[Worker | None, int] = {}
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        own = _thread.get_ident()
+        if self._owner == own:
+            self._count += 1
+            return True
+        self._idents[current()] = own
+        if not super().acquire(blocking, timeout):
+            return False
+        self._owner, self._count = own, 1
+        return True
+
+    def release(self) -> None:
+        if self._owner != _thread.get_ident():
+            _thread.RLock().release()  # its error
+        self._count -= 1
+        if not self._count:
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        following = self._line[0] if self._line else None
+        self._owner, self._count = (self._idents[following], 1) if following else (0, 0)
+        super().release()
+
+    def _is_owned(self) -> bool:
+        return self._owner == _thread.get_ident()
+
+    def _release_save(self) -> tuple[int, int]:
+        assert self._count
+        saved = self._count, self._owner
+        self._hand_over()
+        return saved
+
+    def __repr__(self) -> str:
+        return f"<owner={self._owner} count={self._count}>"
+
+
+class BatonWaiter(conditions.Waiter):
+    """Who waits for a private condition, among workers."""
+
+    latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
+
+    def __init__(self, seconds: float | None) -> None:
+        super().__init__(seconds)
+        self.latest[current()] = self
+
+    @property
+    def comes_back(self) -> bool:
+        """Whether it waits for the lock."""
+        return self.notified is not None and not self.has_reacquired
+
+    def sleep(self) -> None:
+        """Others have their turn, however little time there is."""
+        if not self.asleep.acquire(False):
+            self.asleep.acquire_within(self.left())
+
+
+class BarrierLock(FreeLock):
+    """The RLock that a private Barrier keeps while its action runs: free for whoever has his turn first. Who let go of
+    it by `release`, and not at the end of a `with`, waits on a condition of it, and comes back before those outside.
+    """
+
+    def __init__(self, baton: Baton) -> None:
+        super().__init__(baton)
+        self._owner = self._count = 0
+        self._waiting: set[Worker | None] = set()
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        assert timeout == -1
+        own = _thread.get_ident()
+        if self._owner != own:
+            if self._locked and not blocking:
+                return False
+            if self._locked:
+                self._acquire(self._returning if current() in self._waiting else self._line)
+            self._locked = True
+            self._waiting.discard(current())
+            self._owner = own
+        self._count += 1
+        return True
+
+    def release(self) -> None:
+        self._waiting.add(current())
+        self.__exit__()
+
+    def __exit__(self, *_: object) -> None:
+        assert self._is_owned()
+        self._count -= 1
+        if not self._count:
+            self._owner = 0
+            super().release()
+
+    def _is_owned(self) -> bool:
+        return self._owner == _thread.get_ident()
+
+
+def _clock() -> float:
+    """In place of `time.monotonic`, for everybody."""
+    worker = current()
+    return _monotonic() if worker is None or worker.baton is None else worker.baton.time()
+
+
+_monotonic = monitor.monotonic
+
+
+@contextmanager
+def local_objects(baton: Baton) -> Iterator[None]:
+    """Whatever is made meanwhile, in this thread and by the workers, can be local there. Nothing else is."""
+    making = _thread.get_ident()
+
+    def lock() -> Any:
+        ours = current() is not None or _thread.get_ident() == making
+        return BatonLock(baton) if ours else _thread.allocate_lock()
+
+    sharing = BatonRLock(baton)
+    real_queue, real_signals = queue.threading, signals._threading
+    changes: list[tuple[Any, dict[str, Any]]] = [
+        (local, {"sharing": sharing}),
+        (locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
+        (locks.LocalLock, {"_local_make": staticmethod(lock)}),
+        (locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
+        (monitor, {"sharing": sharing, "monotonic": _clock}),
+        (monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
+        (simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
+        (conditions, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
+        (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": BatonWaiter}),
+        (signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
+        (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
+        (threading, {"_time": _clock}),
+    ]
+    former = set(local.local_objects)
+    local.local_objects.clear()
+    with ExitStack() as stack:
+        for where, values in changes:
+            stack.enter_context(mock.patch.multiple(where, **values))
+        yield
+    local.local_objects.update(former)
+
+
+def _but(module: Any, **others: Callable[[], Any]) -> Any:
+    """That module, with these in the place of its own."""
+    return SimpleNamespace(**{**vars(module), **others})

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Duels in which ours begins as a private object of the first process, and is shared in the middle of everything.
+
+The standard library's side is told when that happens (`Baton.is_local`): Ctrl-C does other things before than after.
+"""
+
+from __future__ import annotations
+
+import copy
+import pickle
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Any
+
+from dthreading._client.local import forking
+from dthreading._client.proxies.local import Local
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import READ
+from tests.faults.stateful.comparison import OURS, Duel, Make, Work
+from tests.faults.stateful.local_objects import BatonWaiter, local_objects
+from tests.faults.stateful.scheduler import Worker
+
+
+def by_pickle(it: Any) -> Any:
+    """Whoever shares it goes on with what comes out. An action cannot be pickled, so its barrier is copied."""
+    return copy.copy(it) if hasattr(it, "_action") else pickle.loads(pickle.dumps(it))
+
+
+def by_reading(it: Any) -> Any:
+    """Of a lock its `fence`, of all else a method of the shared class."""
+    if hasattr(type(it), "fence"):
+        assert it.fence is None or it.fence > 0
+    else:
+        Proxy._proxy_call(it, *it._proxy_probe, READ)
+    return it
+
+
+def by_fork(it: Any) -> Any:
+    """What happens in the parent. What the child gets from there, `hand_over` gives to another process."""
+    forking._before_fork()
+    return it
+
+
+def parcel(objects: dict[str, Any]) -> Callable[[], dict[str, Any]]:
+    """All of them, for another process to unpack."""
+    if not hasattr(objects["it"], "_action"):
+        return partial(pickle.loads, pickle.dumps(objects))
+    revive, arguments = objects["it"].__reduce_ex__(4)
+    return lambda: {"it": revive(*arguments)}
+
+
+WAYS: tuple[tuple[str, Callable[[Any], Any]], ...] = (
+    ("a copy", copy.copy),
+    ("a pickle", by_pickle),
+    ("a look", by_reading),
+    ("a fork", by_fork),
+)
+
+
+class MovingDuel(Duel):
+    """The threads of the other process have nothing until it is handed over."""
+
+    def _surroundings(self) -> AbstractContextManager[object]:
+        self.is_private = self.theirs.baton.is_local = True
+        return local_objects(self.ours.baton)
+
+    def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
+        self.processes.enter(0)
+        made = make(OURS, self.ours.world, lambda _: {})
+        self.original = made["it"]
+        assert isinstance(self.original, Local)
+        return [made, *[{}] * (process_count - 1)]
+
+    # --- the move
+
+    def share(self, thread: int, way: int) -> None:
+        """The thread does it. Whoever moves a private barrier waits for the end of its action."""
+        how, move = WAYS[way % len(WAYS)]
+        names = sorted(self.ours.objects[thread])
+        name = names[way // len(WAYS) % len(names)]
+
+        def theirs(objects: dict[str, Any], _: Any) -> None:
+            with getattr(objects["it"], "_cond", nullcontext()) if self.is_private else nullcontext():
+                self.is_private = self.theirs.baton.is_local = False
+
+        def ours(objects: dict[str, Any], _: Any) -> None:
+            self.ours.objects[thread] = {**objects, name: move(objects[name])}
+
+        self._each(thread, f"shares {name} by {how}", theirs, ours)
+
+    def hand_over(self, thread: int) -> None:
+        """The threads of the other process get a copy from this one."""
+        parcels: list[Any] = []
+        self._each(
+            thread,
+            "hands it over",
+            lambda *_: None,
+            lambda objects, _: parcels.append(parcel(objects)),
+        )
+        self.processes.enter(1)
+        received = parcels[0]()
+        self.ours.objects = [objects or received for objects in self.ours.objects]
+
+    def _each(self, thread: int, text: str, theirs: Work, ours: Work) -> None:
+        self.theirs.begin(thread, theirs)
+        self.ours.begin(thread, ours)
+        self._compare(f"thread {thread}: {text}")
+
+    @property
+    def is_handed_over(self) -> bool:
+        """Whether all threads have it."""
+        return all(self.ours.objects)
+
+    @property
+    def idle(self) -> list[int]:
+        return [thread for thread in super().idle if self.ours.objects[thread]]
+
+    @property
+    def _at_home(self) -> list[Worker]:
+        """Those who wait there for a lock."""
+        return list(getattr(getattr(self.original, "_local_lock", None), "_line", ()))
+
+    @property
+    def are_some_local(self) -> bool:
+        """Whether a lock has moved while it was held, and others wait for it locally as yet. They look for it now and
+        then: so whoever asks the group meanwhile may have it before them, and they may have it late.
+        """
+        return not isinstance(self.original, Local) and bool(self._at_home)
+
+    def let_them_look(self) -> None:
+        """After that they wait in the group."""
+        self.ours.baton.expire(self._at_home)
+        self._compare("those who wait locally look for the lock")
+
+    def pass_time(self, seconds: float) -> None:
+        if self.are_some_local:
+            self.let_them_look()
+        super().pass_time(seconds)
+
+    @property
+    def waiting(self) -> list[int]:
+        """Whoever is interrupted as he comes back to the lock from a private condition stands last in its line then."""
+        waiting = super().waiting
+        workers, latest = self.ours.baton.workers, BatonWaiter.latest
+        back = [thread for thread in waiting if workers[thread] in latest and latest[workers[thread]].comes_back]
+        return waiting if len(waiting) < 2 else [thread for thread in waiting if thread not in back]
+
+    # --- what is known of ours as long as it is private
+
+    def has_stale_hold(self, thread: int) -> bool:
+        it = self.ours.objects[thread]["it"]
+        return not isinstance(it, Local) and it._proxy_settled and super().has_stale_hold(thread)
+
+    def is_acting(self) -> bool:
+        return bool(self.theirs.world.gate._line)
+
+    def race_interrupt(self, struck: int, thread: int, text: str, work: Work, *, on_the_way: bool) -> None:
+        super().race_interrupt(struck, thread, text, work, on_the_way=on_the_way and not self.is_private)
+
+    def race_timeouts(self, seconds: float, thread: int, text: str, work: Work) -> None:
+        if not self.is_private:
+            super().race_timeouts(seconds, thread, text, work)
+            return
+        for side in self.sides:
+            side.baton.delay(seconds)
+            side.begin(thread, work)
+        self._compare(f"{seconds} s pass, and at their end thread {thread}: {text}")

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Differences that were found, each as the shortest program that shows it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.faults.stateful.comparison import Duel
+from tests.faults.stateful.sharing import MovingDuel
+from tests.faults.stateful.specs import LOCK, Operation, Spec, assign, call, conditions, queue, semaphore, within
+
+
+@pytest.fixture
+def play(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
+    """`play(spec, (thread, operation), ...)` compares after each."""
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    duels = []
+
+    def run(spec: Spec, *steps: tuple[int, Operation]) -> Duel:
+        duel = Duel(2, 2, spec.make, spec.reads)
+        duels.append(duel)
+        for thread, (text, work) in steps:
+            duel.step(thread, text, work)
+        return duel
+
+    yield run
+    for duel in duels:
+        duel.end()
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+def test_a_queue_that_was_shut_down_says_so_whatever_the_timeout(play, kind):
+    """It is looked at before the arguments are: ShutDown, not ValueError. But get() while there are items."""
+    play(
+        queue(kind, 1),
+        (0, call("it", "put", 1)),
+        (0, call("it", "shutdown")),
+        (1, call("it", "put", 2, timeout=-1)),
+        (1, call("it", "get", timeout=-1)),
+        (1, call("it", "get")),
+        (1, call("it", "get", timeout=-1)),
+    )
+
+
+def test_a_negative_timeout_is_judged_by_the_size_that_holds(play):
+    """Another process has given the queue a bound, or taken it away."""
+    play(
+        queue("Queue", 0),
+        (0, assign("it", "maxsize", 3)),
+        (1, call("it", "put", 1, timeout=-1)),
+        (1, assign("it", "maxsize", 0)),
+        (0, call("it", "put", 1, timeout=-1)),
+    )
+
+
+@pytest.fixture
+def private(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
+    """`private(spec)` begins a duel of three threads, whose object is private as yet. With two processes the second of
+    them is in another one.
+    """
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    duels = []
+
+    def begin(spec: Spec, processes: int = 1) -> MovingDuel:
+        duels.append(MovingDuel(3, processes, spec.make, spec.reads))
+        return duels[-1]
+
+    yield begin
+    for duel in duels:
+        duel.end()
+
+
+BY_COPY = 0
+
+
+def test_who_waits_for_a_lock_local_follows_it(private):
+    """It was shared while somebody had it, and another process releases it."""
+    duel = private(LOCK, processes=2)
+    duel.step(0, *call("it", "acquire"))
+    duel.step(2, *call("it", "acquire"))
+    duel.share(0, BY_COPY)
+    duel.hand_over(0)
+    duel.let_them_look()
+    duel.step(1, *call("it", "release"))
+
+
+def test_who_waits_for_a_private_condition_follows_it(private):
+    """Who waits for another one over the same lock does, too."""
+    duel = private(conditions("Lock"))
+    duel.step(0, *within("full", "wait"))
+    duel.step(1, *within("empty", "wait"))
+    duel.share(2, BY_COPY)
+    duel.step(2, *within("full", "notify"))
+    duel.step(2, *within("empty", "notify"))
+
+
+def test_a_private_notification_is_not_spent_on_whose_time_is_up(private):
+    """He waits for the lock by then."""
+    duel = private(conditions("RLock"))
+    duel.step(0, *within("full", "wait", 1))
+    duel.step(1, *within("full", "wait"))
+    duel.step(2, *call("it", "acquire"))
+    duel.pass_time(1)
+    duel.step(2, *call("full", "notify"))
+    duel.step(2, *call("it", "release"))
+
+
+def test_a_private_permit_is_not_lost_on_who_is_interrupted(private):
+    """He was to have it in that very moment: the next one has it."""
+    duel = private(semaphore("Semaphore", 0))
+    duel.step(0, *call("it", "acquire"))
+    duel.step(1, *call("it", "acquire"))
+    duel.race_interrupt(0, 2, *call("it", "release"), on_the_way=False)
+
+
+def test_tasks_that_are_done_before_their_items_are_taken_out_stay_done(private):
+    """It makes no sense, and is counted all the same."""
+    duel = private(queue("LifoQueue", 0))
+    duel.step(0, *call("it", "put", 1))
+    duel.step(0, *call("it", "task_done"))
+    duel.share(0, BY_COPY)
+    duel.step(0, *call("it", "join"))
+
+
+def test_who_moves_has_the_time_that_is_left(private):
+    """Also where he has waited more than once, since others were faster."""
+    duel = private(semaphore("Semaphore", 0))
+    duel.step(0, *call("it", "acquire", timeout=2.5))
+    duel.pass_time(1)
+    duel.step(2, "gives a permit and takes it again", lambda objects, _: faster(objects["it"]))
+    duel.pass_time(1)
+    duel.share(2, BY_COPY)
+    duel.pass_time(0.5)
+
+
+def faster(permits):
+    permits.release()
+    return permits.acquire(blocking=False)

@@ -1,0 +1,333 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Who may import whom, read from the source with `ast`: fails as soon as one arrow of the architecture turns back."""
+
+from __future__ import annotations
+
+import ast
+import os
+import pkgutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = ("dthreading", "replicas")
+
+# Modules whose behaviour depends on nothing but what they are handed: a directory (ends with "/") or a file.
+PURE = (
+    "replicas/paxos/",
+    "replicas/objects/",
+    "replicas/machine/",
+    "replicas/replica/",
+    "replicas/database/",
+    "dthreading/_client/session/",
+)
+
+# What a pure module may not import: the clock, randomness, sockets, threads, and whatever brings them along.
+IMPURE_MODULES = frozenset({
+    "_random", "_socket", "_thread", "asyncio", "concurrent", "datetime", "dns", "fcntl", "mmap", "multiprocessing",
+    "os", "pathlib", "queue", "random", "sched", "secrets", "select", "selectors", "shutil", "signal", "socket",
+    "socketserver", "sqlite3", "ssl", "subprocess", "sys", "tempfile", "threading", "time", "uuid", "uvloop",
+})  # fmt: skip
+
+# Names that a pure module may not use: they differ from process to process, or reach outside.
+IMPURE_CALLS = frozenset({"hash", "id", "open", "input", "print", "eval", "exec", "__import__"})
+
+# Pure modules may load these though they import something impure, because they take only its classes.
+HARMLESS = {
+    "dthreading.errors": frozenset({"queue", "threading"}),
+    # Dates and UUIDs are data.
+    "dthreading.wire.classes.instance_parts": frozenset({"datetime", "uuid"}),
+    "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
+}
+
+# The arrows. A module of the first column may import, within our two packages, only what the second one names.
+# The most specific line counts. A name stands for the module and all below it, with "=" for the module alone.
+SHARED = ("dthreading.wire", "dthreading._system", "dthreading.errors")
+CLIENT_LAYERS = (
+    "local", "primitives", "proxies", "calls", "connection", "discovery", "naming", "process", "session", "settings",
+)  # fmt: skip
+ARROWS: dict[str, tuple[str, ...]] = {
+    "replicas.paxos": ("replicas.paxos",),
+    "replicas.classes": ("replicas.classes", *SHARED),
+    "replicas.objects": ("replicas.objects", "replicas.classes.host_messages", *SHARED),
+    "replicas.machine": ("replicas.machine", "replicas.objects", "replicas.paxos.values", *SHARED),
+    "replicas.replica": (
+        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.host_messages", "replicas.paxos",
+        *SHARED,
+    ),
+    "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire", "dthreading._system"),
+    "replicas.storage": ("replicas.storage", "replicas.paxos", *SHARED),
+    # A process that a replica tells what it knows.
+    "replicas.dns": ("replicas.dns", "dthreading.wire", "dthreading._system"),
+    "replicas.daemon": (
+        "=replicas", "replicas.daemon", "replicas.dns.view", "replicas.replica", "replicas.machine",
+        "replicas.objects.machine_limits", "replicas.classes.host_messages", "replicas.paxos", "replicas.storage",
+        "replicas.database", *SHARED,
+    ),
+    "replicas": ("replicas", *SHARED),
+    "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it
+    "dthreading.errors": (),
+    "dthreading._moved": (),
+    "dthreading._system": ("dthreading._system", "dthreading.errors"),
+    "dthreading.wire": SHARED,
+    "dthreading._client.kinds": (),
+    "dthreading._client.loader": ("dthreading._client",),
+    **{
+        f"dthreading._client.{layer}": (
+            *(f"dthreading._client.{lower}" for lower in CLIENT_LAYERS[index:]), "dthreading._client.kinds", *SHARED,
+        )
+        for index, layer in enumerate(CLIENT_LAYERS)
+    },
+    "dthreading._client.session": ("dthreading._client.session", *SHARED),
+    "dthreading.objects": ("dthreading.objects", "dthreading._client", *SHARED),
+    "dthreading.queue": ("dthreading._client", *SHARED),
+    "dthreading.asyncio": ("dthreading.asyncio", "dthreading.queue", "dthreading._client", *SHARED),
+    "dthreading.commands": (
+        "=dthreading", "dthreading.commands", "dthreading._client.kinds",
+        *(f"dthreading._client.{layer}" for layer in CLIENT_LAYERS[CLIENT_LAYERS.index("calls") :]), *SHARED,
+    ),
+    "dthreading": ("dthreading",),
+}  # fmt: skip
+
+# Where `dthreading` may reach for `replicas`, and then inside functions only.
+MAY_START_REPLICAS = "dthreading.testing"
+
+# An object knows the queues in which its callers wait, and who waits knows the object.
+KNOW_EACH_OTHER = frozenset({"replicas.objects.base", "replicas.objects.wait_queue"})
+
+
+@dataclass(frozen=True, slots=True)
+class Import:
+    """One imported module, absolute, and whether the import stands inside a function."""
+
+    target: str
+    line: int
+    in_function: bool
+
+
+def module_name(path: Path) -> str:
+    """`replicas/paxos/log.py` is `replicas.paxos.log`; a package is its own name."""
+    parts = path.relative_to(ROOT).with_suffix("").parts
+    return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
+
+
+def sources() -> dict[str, Path]:
+    return {module_name(path): path for package in PACKAGES for path in sorted((ROOT / package).rglob("*.py"))}
+
+
+SOURCES = sources()
+TREES = {name: ast.parse(path.read_text(encoding="utf-8"), str(path)) for name, path in SOURCES.items()}
+
+
+def is_type_checking(node: ast.AST) -> bool:
+    """`if TYPE_CHECKING:`, whose body never runs."""
+    return isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
+
+
+def imports_of(name: str, *, types_too: bool = False) -> Iterator[Import]:
+    """What `name` imports when it runs; with `types_too` also what it imports for annotations alone."""
+    package = name if SOURCES[name].name == "__init__.py" else name.rpartition(".")[0]
+    pending: list[tuple[ast.AST, bool]] = [(TREES[name], False)]
+    while pending:
+        node, in_function = pending.pop()
+        match node:
+            case ast.Import(names=names):
+                for alias in names:
+                    yield Import(alias.name, node.lineno, in_function)
+            case ast.ImportFrom(module=module, names=names, level=level):
+                base = module or ""
+                if level:
+                    above = package.split(".")[: len(package.split(".")) - level + 1]
+                    base = ".".join([*above, *([module] if module else [])])
+                for target in {full if (full := f"{base}.{alias.name}") in SOURCES else base: None for alias in names}:
+                    yield Import(target, node.lineno, in_function)
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Lambda():
+                in_function = True
+        if is_type_checking(node) and not types_too:
+            assert isinstance(node, ast.If)
+            pending.extend((child, in_function) for child in node.orelse)
+        else:
+            pending.extend((child, in_function) for child in ast.iter_child_nodes(node))
+
+
+def below(name: str, prefix: str) -> bool:
+    return name == prefix or name.startswith(prefix + ".")
+
+
+def allows(allowed: str, name: str) -> bool:
+    return name == allowed[1:] if allowed.startswith("=") else below(name, allowed)
+
+
+def ours(name: str) -> bool:
+    return name.partition(".")[0] in PACKAGES
+
+
+def is_pure(name: str) -> bool:
+    path = SOURCES[name].relative_to(ROOT).as_posix()
+    return any(path.startswith(pure) if pure.endswith("/") else path == pure for pure in PURE)
+
+
+def test_imports_follow_the_arrows() -> None:
+    """A module imports only what lies further in than itself, so each can be read and tested without those outside."""
+    wrong = []
+    for name, path in SOURCES.items():
+        rule = max((prefix for prefix in ARROWS if below(name, prefix)), key=len)
+        for found in imports_of(name):
+            excused = below(found.target, "replicas") and found.in_function and below(name, MAY_START_REPLICAS)
+            allowed = not ours(found.target) or any(allows(allowed, found.target) for allowed in ARROWS[rule])
+            if not allowed and not excused:
+                wrong.append(f"{path}:{found.line} imports {found.target}")
+    assert not wrong, "\n".join(wrong)
+
+
+def test_no_two_modules_need_each_other() -> None:
+    """Not even for their types: a reader can take the files one at a time, from the innermost outwards."""
+    needs = {
+        name: {found.target for found in imports_of(name, types_too=True) if found.target in SOURCES} - {name}
+        for name in SOURCES
+    }
+    reach = {name: reached(needs, name) for name in needs}
+    circles = {frozenset({name, other}) for name in needs for other in reach[name] if name in reach[other]}
+    assert circles <= {KNOW_EACH_OTHER}, [sorted(circle) for circle in circles]
+
+
+def reached(needs: dict[str, set[str]], start: str) -> set[str]:
+    """Whatever `start` needs, at any distance."""
+    seen: set[str] = set()
+    pending = list(needs[start])
+    while pending:
+        name = pending.pop()
+        if name not in seen:
+            seen.add(name)
+            pending += needs[name]
+    return seen - {start}
+
+
+PURE_MODULES = [name for name in SOURCES if is_pure(name)]
+
+
+def test_pure_parts_import_nothing_that_differs_from_run_to_run() -> None:
+    """The replicated state and the sans-IO cores read no clock, chance, socket or thread, not even at second hand."""
+    wrong = []
+    seen = set(PURE_MODULES)
+    pending = [(name, name) for name in PURE_MODULES]
+    while pending:
+        current, way = pending.pop()
+        for found in imports_of(current):
+            top = found.target.partition(".")[0]
+            if top in IMPURE_MODULES - HARMLESS.get(current, frozenset()):
+                wrong.append(f"{way} imports {found.target} ({SOURCES[current]}:{found.line})")
+            if found.target in SOURCES and found.target not in seen:
+                seen.add(found.target)
+                pending.append((found.target, f"{way} -> {found.target}"))
+    assert not wrong, "\n".join(wrong)
+
+
+def test_pure_parts_ask_nothing_that_differs_from_run_to_run() -> None:
+    """`hash()` is salted for each process, `id()` is an address, a set has no order: none of them may decide."""
+    wrong = []
+    for name in PURE_MODULES:
+        for node in ast.walk(TREES[name]):
+            match node:
+                case ast.Call(func=ast.Name(id=called)) if called in IMPURE_CALLS:
+                    wrong.append(f"{SOURCES[name]}:{node.lineno} calls {called}()")
+                case ast.For(iter=iterated) | ast.comprehension(iter=iterated) if is_set(iterated):
+                    wrong.append(f"{SOURCES[name]}:{iterated.lineno} iterates over a set")
+    assert not wrong, "\n".join(wrong)
+
+
+def is_set(node: ast.expr) -> bool:
+    match node:
+        case ast.Set() | ast.SetComp():
+            return True
+        case ast.Call(func=ast.Name(id="set" | "frozenset")):
+            return True
+    return False
+
+
+def test_the_pure_parts_are_there() -> None:
+    """A rule about a file that was renamed would hold for ever and say nothing."""
+    missing = [pure for pure in PURE if not (ROOT / pure).exists()]
+    assert not missing
+    named = {name.lstrip("=") for rule in ARROWS.items() for name in (rule[0], *rule[1])}
+    assert not sorted(named - set(SOURCES))
+
+
+IMPORT_QUIETLY = """
+import sys, threading
+opened = []
+sys.addaudithook(lambda event, arguments: opened.append(event) if event.startswith("socket.") else None)
+before = set(sys.modules)
+import dthreading, dthreading.queue
+assert threading.active_count() == 1, threading.enumerate()
+assert not opened, opened
+assert not any(name.partition(".")[0] == "replicas" for name in sys.modules), "replicas"
+assert sys.modules["threading"] is threading
+late = {"argparse", "asyncio", "dns", "multiprocessing", "sqlite3", "ssl"} & (set(sys.modules) - before)
+assert not late, late
+"""
+
+
+def test_importing_does_nothing() -> None:
+    """`import dthreading` opens no socket, starts no thread, needs no replicas, and leaves `threading` as it was."""
+    subprocess.run([sys.executable, "-c", IMPORT_QUIETLY], check=True, cwd=ROOT, timeout=60)
+
+
+LOCK_LIGHTLY = """
+import sys
+texts = []
+sys.addaudithook(lambda event, arguments: texts.append(arguments) if event == "compile" else None)
+import dthreading
+dthreading.Lock(name="orders")
+heavy = {"dataclasses", "inspect", "ipaddress", "logging", "pathlib", "random", "ssl", "subprocess"}
+heavy &= set(sys.modules)
+assert not heavy, heavy
+# The first call of `compile` makes all classes of `ast`, which takes a millisecond. `typing` calls it for each type
+# that it is given as a text, so modules with named tuples go without `from __future__ import annotations`.
+texts = [text for text, file in texts if file == "<string>" and not text.startswith(b"lambda")]  # those are evaluated
+assert not texts, texts
+"""
+
+START_LIGHTLY = """
+import sys
+from replicas import cli
+from replicas.daemon import lifecycle
+lifecycle.run = lambda options: 0
+assert cli.main(["--listen", "127.0.0.1:0", "--memory"]) == 0
+heavy = {"cryptography", "dns", "importlib.metadata", "sqlite3", "tempfile", "tomllib"} & set(sys.modules)
+assert not heavy, heavy
+"""
+
+
+@pytest.mark.parametrize("program", [LOCK_LIGHTLY, START_LIGHTLY], ids=["client", "replica"])
+def test_a_process_loads_what_it_needs(program: str) -> None:
+    """Whoever uses the first lock of a program waits for that, and so does each run of tests that has a group."""
+    installed = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
+    paths = os.pathsep.join([str(ROOT), *installed])
+    # -S: what an editable installation loads by itself is nobody's concern.
+    command = [sys.executable, "-S", "-c", program]
+    subprocess.run(command, check=True, cwd=ROOT, env={**os.environ, "PYTHONPATH": paths}, timeout=60)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "dthreading.wire.classes.marks:when",
+        "dthreading.wire.classes.pickled:known",
+        "dthreading.wire.values:_global_named",
+        "dthreading.wire.raised:give",
+        "dthreading.asyncio.async_proxies:_revive",
+        "dthreading.objects.async_proxy:Awaited",
+        "replicas.classes.images:_table",
+        "replicas.classes.library:Count",
+    ],
+)
+def test_what_stored_objects_name_stays_where_it_is(name: str) -> None:
+    """Classes and their pickled states have these names in them; what is written and read by one tree shows no move."""
+    assert pkgutil.resolve_name(name).__module__ == name.partition(":")[0]

@@ -1,0 +1,138 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The code's own shape: functions that fit on a screen, an SPDX line, a docstring, words for strangers."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CODE = ("dthreading", "replicas", "examples", "benchmarks", "tests", "compat")
+
+FUNCTION_LINES_MAX = 70
+"""Without its docstring. Past this, look for the second idea in the function."""
+
+# The ratchet. What stands here was longer when it was looked at, and for a reason; it may become shorter, and then its
+# number must be lowered here, and it may not become longer. Nothing is added without saying why in the commit.
+LONGER_FUNCTIONS: dict[str, int] = {}
+
+# Words that mean something only in the place where this was written. Put together here, so that this file passes too.
+INTERNAL = re.compile(
+    "|".join(
+        (
+            "/wo" + "rk/",
+            r"\bbrief\.m" + "d",
+            r"\b(DESI" + "GN|SEMA" + "NTICS|STY" + "LE|LINE" + "AGE|SPE" + r"ED|ECOSYS" + r"TEM)\b(\.md|:| \d)",
+            "issues sh" + "ow",
+            r"\b(ChatG" + "PT|Cla" + "ude|Copi" + r"lot)\b",
+            r"\bthe iss" + r"ue'?s? (says|text|asks)\b",
+        )
+    )
+)
+
+
+def tracked() -> list[Path]:
+    """What belongs to the project: every file that git knows or would add."""
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"]
+    listing = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
+    if listing.returncode == 0:
+        paths = [ROOT / name for name in listing.stdout.split("\0") if name]
+    else:  # an unpacked source distribution
+        paths = [path for folder in CODE for path in (ROOT / folder).rglob("*")]
+    return sorted(path for path in paths if path.is_file())
+
+
+FILES = tracked()
+TEXTS = {path: path.read_text(encoding="utf-8") for path in FILES if path.suffix not in {".png", ".sqlite", ".bin"}}
+PYTHON = [path for path in FILES if path.suffix == ".py"]
+TREES = {path: ast.parse(TEXTS[path]) for path in PYTHON}
+
+
+def label(path: Path) -> str:
+    return path.relative_to(ROOT).as_posix()
+
+
+def functions(path: Path) -> dict[str, int]:
+    """The length of each function in lines, docstring left out, by `file:Class.function`."""
+    found: dict[str, int] = {}
+
+    def visit(node: ast.AST, scope: str) -> None:
+        for child in ast.iter_child_nodes(node):
+            inner = scope
+            if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+                inner = f"{scope}.{child.name}".lstrip(".")
+            if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef):
+                found[f"{label(path)}:{inner}"] = body_lines(child)
+            visit(child, inner)
+
+    visit(TREES[path], "")
+    return found
+
+
+def body_lines(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
+    assert function.end_lineno is not None
+    body = function.body
+    if ast.get_docstring(function, clean=False) is not None and len(body) > 1:
+        body = body[1:]
+    return function.end_lineno - body[0].lineno + 1
+
+
+def test_functions_stay_short() -> None:
+    """A function fits on a screen; one `match` that holds all branching of a step may be near the line."""
+    lengths = {name: length for path in PYTHON for name, length in functions(path).items()}
+    grown = {
+        name: length for name, length in lengths.items() if length > LONGER_FUNCTIONS.get(name, FUNCTION_LINES_MAX)
+    }
+    assert not grown, f"too long: {grown}"
+    slack = {name: lengths.get(name, 0) for name, limit in LONGER_FUNCTIONS.items() if lengths.get(name, 0) < limit}
+    assert not slack, f"these became shorter: lower their numbers in LONGER_FUNCTIONS to {slack}"
+
+
+def test_files_open_with_licence_and_purpose() -> None:
+    """One SPDX line, then a docstring that says what the file alone owns. No banners."""
+    wrong = []
+    for path in PYTHON:
+        text = TEXTS[path]
+        docstring = ast.get_docstring(TREES[path]) or ""
+        sentence = docstring.partition("\n")[0].rstrip().endswith((".", ":", ";", ",")) or len(docstring) > 20
+        if text.splitlines()[text.startswith("#!") :][:1] != ["# SPDX-License-Identifier: Apache-2.0"] or not sentence:
+            wrong.append(label(path))
+    assert not wrong, wrong
+
+
+def test_no_error_is_swallowed_unnamed() -> None:
+    """`except:` also takes KeyboardInterrupt and SystemExit; whoever means that writes BaseException and says why."""
+    wrong = [
+        f"{label(path)}:{node.lineno}"
+        for path in PYTHON
+        for node in ast.walk(TREES[path])
+        if isinstance(node, ast.ExceptHandler) and node.type is None
+    ]
+    assert not wrong, f"bare `except:` in {wrong}"
+
+
+def test_a_stranger_understands_each_line() -> None:
+    """What is named here can be found here: no path, page or habit of the place where a line was written."""
+    wrong = [
+        f"{label(path)}:{number}: {found.group()!r} in {line.strip()!r}"
+        for path, text in TEXTS.items()
+        for number, line in enumerate(text.splitlines(), 1)
+        if (found := INTERNAL.search(line))
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_lines_end_plainly() -> None:
+    """No tabs outside make and shell, no blanks at the end of a line, one newline at the end of a file."""
+    wrong = []
+    for path in FILES:
+        if path.suffix not in {".py", ".md", ".toml", ".yml"}:
+            continue
+        text = TEXTS[path]
+        if text and (not text.endswith("\n") or text.endswith("\n\n")):
+            wrong.append(f"{label(path)}: its last line")
+        lines = enumerate(text.splitlines(), 1)
+        wrong += [f"{label(path)}:{number}" for number, line in lines if line != line.rstrip() or "\t" in line]
+    assert not wrong, wrong

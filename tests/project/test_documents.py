@@ -1,0 +1,406 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The documents say what the code does: their Python runs, their tables are the code's, their links lead somewhere."""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import inspect
+import itertools
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import dthreading.errors
+from dthreading._client.settings import config
+from dthreading.wire import limits
+from replicas.daemon.settings import option_table, options
+from replicas.replica.clients.quota_limits import Shares
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "ARCHITECTURE.md")]
+PAGES += sorted((ROOT / "docs").glob("*.md"))
+BLOCK = re.compile(
+    r"(?:<!-- run as (?P<file>\S+), twice at once -->\n)?```(?P<language>\w*)\n(?P<text>.*?)^```$",
+    re.MULTILINE | re.DOTALL,
+)
+RUN_S = 60
+
+
+def label(page: Path) -> str:
+    return page.relative_to(ROOT).as_posix()
+
+
+def blocks(page: Path, language: str) -> list[re.Match[str]]:
+    return [found for found in BLOCK.finditer(page.read_text(encoding="utf-8")) if found["language"] == language]
+
+
+def rows(page: str, heading: str, root: Path = ROOT) -> list[list[str]]:
+    """The cells of the first table under a heading, without its two head lines."""
+    _, _, rest = (root / "docs" / page).read_text(encoding="utf-8").partition(f"## {heading}\n")
+    assert rest, f"{page} has no heading {heading!r}"
+    lines = [line for line in rest.partition("\n## ")[0].splitlines() if line.startswith("|")]
+    return [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines[2:]]
+
+
+# --- Python in the pages -------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """A replica of our own on a Unix socket, and the environment of programs that are to use it."""
+    folder = tmp_path_factory.mktemp("group")
+    address = f"unix:{folder}/s"
+    outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
+    environment = {**outside, "PYTHONPATH": str(ROOT), "DTHREADING_SECRET_FILE": str(folder / "secret")}
+    server = subprocess.Popen(
+        [sys.executable, "-m", "replicas.cli", "--listen", address, "--data-dir", str(folder / "data")],
+        env=environment,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    try:
+        assert server.stdout is not None
+        assert server.stdout.readline(), "the replica did not come up"
+        yield {**environment, "DTHREADING_SERVERS": address}
+    finally:
+        server.send_signal(signal.SIGTERM)
+        server.communicate(timeout=RUN_S)
+
+
+PYTHON_PAGES = [
+    page
+    for page in PAGES
+    # Those pages have whole programs, which come with the embedded group: other tests play them.
+    if label(page) not in {"ARCHITECTURE.md", "docs/objects.md", "docs/recipes.md"}
+    and any(block["file"] is None for block in blocks(page, "python"))
+]
+
+
+def program_of(page: Path) -> str:
+    """The blocks of a page, from the top, as one program; on the page's own lines, so that a traceback names those."""
+    lines: list[str] = []
+    text = page.read_text(encoding="utf-8")
+    for block in blocks(page, "python"):
+        if block["file"] is None:
+            start = text.count("\n", 0, block.start("text"))
+            lines += [""] * (start - len(lines)) + block["text"].splitlines()
+    return "\n".join(lines) + "\n"
+
+
+@pytest.mark.parametrize("page", PYTHON_PAGES, ids=label)
+def test_python_in_a_page_runs(page: Path, servers: dict[str, str], tmp_path: Path) -> None:
+    """A reader who copies a page's blocks, from the top, into a file and runs it meets no error."""
+    script = tmp_path / f"{page.stem}_page.py"
+    script.write_text(program_of(page), encoding="utf-8")
+    environment = {**servers, "DTHREADING_NAMESPACE": label(page)}
+    subprocess.run([sys.executable, "-W", "error", script], cwd=tmp_path, env=environment, check=True, timeout=RUN_S)
+
+
+NAMED_BLOCKS = [(page, block) for page in PAGES for block in blocks(page, "python") if block["file"]]
+
+
+@pytest.mark.parametrize(("page", "block"), NAMED_BLOCKS, ids=lambda value: "")
+def test_a_file_in_a_page_runs_twice_at_once(
+    page: Path, block: re.Match[str], servers: dict[str, str], tmp_path: Path
+) -> None:
+    """The first use in the README: two processes count to a hundred together."""
+    (tmp_path / block["file"]).write_text(block["text"], encoding="utf-8")
+    environment = {**servers, "DTHREADING_NAMESPACE": f"{label(page)} {block['file']}"}
+    command = [sys.executable, block["file"]]
+    both = [subprocess.Popen(command, cwd=tmp_path, env=environment) for _ in range(2)]
+    assert [process.wait(RUN_S) for process in both] == [0, 0]
+    assert (tmp_path / "number.txt").read_text() == "100"
+
+
+RECIPES = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8").split("\n## ")[1:]
+
+
+@pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: recipe.partition("\n")[0])
+def test_a_recipe_says_what_it_promises(recipe: str, servers: dict[str, str], tmp_path: Path) -> None:
+    """Its program, run by its command, as processes that begin together. Whose line comes first is up to them."""
+    program, command, promised = (found["text"] for found in BLOCK.finditer(recipe))
+    command = command.removeprefix("$ ")
+    name = command.split()[1]
+    (tmp_path / name).write_text(program, encoding="utf-8")
+    environment = {**servers, "DTHREADING_NAMESPACE": name, "DTHREADING_NAMING": "strict"}
+    environment.pop("PYTHONUNBUFFERED", None)  # with it a line and its end are two writes, and others' come in between
+    typed = ["/bin/sh", "-c", command.replace("python ", f"{sys.executable} -W error ")]
+    done = subprocess.run(
+        typed, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=RUN_S, check=False
+    )
+    assert not done.stderr
+    assert sorted(done.stdout.splitlines()) == promised.splitlines()
+
+
+def test_workers_that_test_side_by_side_do_not_meet(servers: dict[str, str], tmp_path: Path) -> None:
+    """The page's `conftest.py` keeps pytest-xdist's workers apart: each finds only the item that it has put itself."""
+    (conftest,) = [
+        block["text"] for block in blocks(ROOT / "docs" / "testing.md", "python") if "def pytest_" in block["text"]
+    ]
+    (tmp_path / "conftest.py").write_text(conftest, encoding="utf-8")
+    test = "import dthreading.queue\n\ndef test_it():\n    queue = dthreading.queue.Queue(name='items')\n"
+    (tmp_path / "test_it.py").write_text(f"{test}    queue.put(1)\n    assert queue.qsize() == 1\n", encoding="utf-8")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--tx", "2*popen", "--dist", "each"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=servers, capture_output=True, text=True, timeout=RUN_S, check=False
+    )
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
+
+
+# --- tables --------------------------------------------------------------------------------------------------------
+
+
+def table(lines: list[list[str]]) -> str:
+    return "\n".join("| " + " | ".join(line) + " |" for line in lines)
+
+
+def code(text: str) -> str:
+    return f"`{text}`" if text else ""
+
+
+def test_the_reference_has_the_clients_settings() -> None:
+    """Each argument of `configure` with its variable, each further variable, and nothing that does not exist."""
+    expected = [(name, config.VARIABLES.get(name, "")) for name in inspect.signature(config.configure).parameters]
+    expected += [("", name) for name in (config.NAMING_VARIABLE, config.REDELIVER_VARIABLE, config.KEEP_VARIABLE)]
+    found = rows("reference.md", "Settings of the client")
+    assert [row[:2] for row in found] == [[code(name), code(variable)] for name, variable in expected]
+    defaults = {row[0]: row[3] for row in found}
+    assert (float(defaults["`lease`"]), float(defaults["`patience`"])) == (config.LEASE_S, config.PATIENCE_S)
+
+
+DEFAULTS_ELSEWHERE = {
+    "listen": code(option_table.DEFAULT_LISTEN),
+    "cluster": "this replica alone",
+    "data_dir": code("~/.local/state/dthreading/server"),
+    "secret_file": code("~/.config/dthreading/secret"),
+}
+"""Defaults that the option's own help does not say, or says at length."""
+
+
+def option_rows() -> list[list[str]]:
+    keys = {option.key for option in option_table.OPTIONS if option.in_file}
+    found = []
+    for action in option_table.parser()._actions:
+        if action.dest == "help" or action.help == argparse.SUPPRESS:
+            continue
+        takes = "{" + ",".join(action.choices) + "}" if action.choices else action.metavar
+        name = f"{action.option_strings[0]} {takes}" if takes and action.nargs != 0 else action.option_strings[0]
+        key = code(action.dest.replace("_", "-")) if action.dest in keys else ""
+        said, _, default = (action.help or "").partition(" (default ")
+        default = DEFAULTS_ELSEWHERE.get(action.dest, default.removesuffix(")"))
+        if action.dest == "version":
+            said = "print the version, and exit"
+        found.append([code(name), key, default, said])
+    return found
+
+
+def test_the_servers_help_tells_its_defaults() -> None:
+    """What `--help` says of a default is what the server does without the option."""
+    chosen = options.parse([], {})
+    told = {
+        action.dest: number[1]
+        for action in option_table.parser()._actions
+        if (number := re.search(r"\(default (\d+)\)", action.help or ""))
+    }
+    assert told
+    for name, number in told.items():
+        value = getattr(chosen, name, None)
+        value = getattr(chosen, f"{name}_s", None) if value is None else value
+        assert f"{value:g}" == number or str(value) == number, name
+
+
+def limit_row(name: str, value: int, docstring: str) -> list[str]:
+    return [code(name), f"{value:,}", " ".join(docstring.split()).partition(". ")[0].rstrip(".")]
+
+
+def named_numbers(path: Path) -> list[list[str]]:
+    """The constants of a module, with the first sentence below each. The reason that follows stays in the code."""
+    body = ast.parse(path.read_text(encoding="utf-8")).body
+    found = []
+    for node, after in zip(body, [*body[1:], None], strict=True):
+        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name) and node.target.id.isupper():
+            assert isinstance(after, ast.Expr), f"{node.target.id} has no reason below it"
+            assert isinstance(after.value, ast.Constant)
+            found.append(limit_row(node.target.id, getattr(limits, node.target.id), after.value.value))
+    return found
+
+
+def share_rows() -> list[list[str]]:
+    """The fields of `Shares`, each with the sentence below it."""
+    tree = ast.parse((ROOT / "replicas" / "replica" / "clients" / "quota_limits.py").read_text(encoding="utf-8"))
+    (declared,) = (node for node in tree.body if isinstance(node, ast.ClassDef))
+    found = []
+    for node, after in itertools.pairwise(declared.body):
+        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
+            assert isinstance(after, ast.Expr)
+            assert isinstance(after.value, ast.Constant)
+            found.append(limit_row(node.target.id, getattr(Shares(), node.target.id), after.value.value))
+    return found
+
+
+TABLES = {
+    "Options of `dthreading-server`": option_rows,
+    "Shares": share_rows,
+    "Limits": lambda: named_numbers(ROOT / "dthreading" / "wire" / "limits.py"),
+}
+
+
+@pytest.mark.parametrize("heading", TABLES)
+def test_reference_tables_are_the_codes(heading: str) -> None:
+    """Every option and limit stands in the reference with its default, and nothing that does not exist."""
+    expected = TABLES[heading]()
+    assert rows("reference.md", heading) == expected, "see `python -m tests.project.test_documents`"
+
+
+def rewrite_reference() -> None:
+    """Put the code's tables into the page: `python -m tests.project.test_documents`. Read what changed before you keep it."""
+    path = ROOT / "docs" / "reference.md"
+    text = path.read_text(encoding="utf-8")
+    for heading, expected in TABLES.items():
+        text = text.replace(table(rows("reference.md", heading)), table(expected()))
+    path.write_text(text, encoding="utf-8")
+
+
+def test_each_environment_variable_is_in_the_reference() -> None:
+    """Whatever the code reads from the environment is a setting that the reference has."""
+    read = set()
+    for package in ("dthreading", "replicas"):
+        for path in (ROOT / package).rglob("*.py"):
+            read |= set(re.findall(r"[\"']((?:DTHREADING|XDG)_[A-Z_]+)[\"']", path.read_text(encoding="utf-8")))
+    page = (ROOT / "docs" / "reference.md").read_text(encoding="utf-8")
+    assert not sorted(name for name in read if f"`{name}`" not in page)
+
+
+def test_each_variable_of_the_tests_is_in_the_contributors_page() -> None:
+    """Who wants more worlds or runs than the default finds how to ask for it, and nothing that is gone."""
+    asked = re.compile(r"""environ\.get\("([A-Z_]+)"(?:, "\d+")?\)(?: or|\)|$)""", re.MULTILINE)
+    read = {name for path in (ROOT / "tests").rglob("*.py") for name in asked.findall(path.read_text(encoding="utf-8"))}
+    page = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
+    (listed,) = (paragraph for paragraph in page.split("\n\n") if "try more with" in paragraph)
+    assert read == set(re.findall(r"`([A-Z_]+)`", listed))
+
+
+def test_exit_codes_are_the_servers() -> None:
+    """What a supervisor is told about an exit code is what the server means by it."""
+    from replicas.daemon.process.exits import EXIT_CODES_HELP
+
+    said = {number: meaning for number, meaning, _ in rows("operations.md", "Stopping and starting")}
+    meant = dict(re.findall(r"^  (\d)  (.*)$", EXIT_CODES_HELP, re.MULTILINE))
+    assert said == meant
+
+
+# --- errors --------------------------------------------------------------------------------------------------------
+
+
+def test_each_error_has_its_row() -> None:
+    """With the built-in class that it can be caught as, when it is raised, and what to do."""
+    page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
+    errors = [
+        value
+        for name in dthreading.errors.__all__
+        if isinstance(value := getattr(dthreading.errors, name), type)
+        and issubclass(value, dthreading.errors.DThreadingError)
+        and value is not dthreading.errors.DThreadingError
+    ]
+    expected = {error.__name__: error.__bases__[-1].__name__ for error in errors}
+    assert expected
+    assert dict(re.findall(r"^\| `(\w+)` \| `(\w+)` \| [^|]+ \| [^|]+ \|$", page, re.MULTILINE)) == expected
+    assert dict(re.findall(r"── (\w+) \((\w+)\)", dthreading.errors.__doc__ or "")) == expected
+
+
+# --- the pages themselves ------------------------------------------------------------------------------------------
+
+
+def anchors(page: Path) -> set[str]:
+    """What a link may name of a page: its headings, as the places where Markdown is read spell them."""
+    headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return {re.sub(r"[^\w\s-]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=label)
+def test_no_table_stands_twice(page: Path) -> None:
+    """As when one was pasted over its neighbour."""
+    tables = re.findall(r"(?:^\|.*\n)+", page.read_text(encoding="utf-8"), re.MULTILINE)
+    assert len(tables) == len(set(tables))
+
+
+@pytest.mark.parametrize("page", PAGES, ids=label)
+def test_links_lead_somewhere(page: Path) -> None:
+    """A link between our pages names a file, and a heading of it, that are there."""
+    for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([\w-]+))?\)", page.read_text(encoding="utf-8")):
+        if "://" not in target:
+            path = page.parent / target if target else page
+            assert path.exists(), target
+            assert not anchor or anchor in anchors(path), f"{target}#{anchor}"
+
+
+@pytest.mark.parametrize("page", ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/performance.md"])
+def test_files_that_a_page_names_are_there(page: str) -> None:
+    """By their whole path or its end, as in `wire/auth/handshake.py` and `tests/faults/sim/`."""
+    named = re.findall(r"`([\w.-]+(?:/[\w.-]+)+\.\w+|[\w./-]+/)`", (ROOT / page).read_text(encoding="utf-8"))
+    # A clone's own folders, and not what was built or installed in it.
+    tops = ("benchmarks", "compat", "deploy", "docs", "dthreading", "examples", "replicas", "tests")
+    there = {f"/{path.relative_to(ROOT).as_posix()}" for top in tops for path in (ROOT / top).rglob("*.*")}
+    assert named
+    assert [name for name in named if not any(f"/{name}" in path for path in there)] == []
+
+
+def the_map() -> str:
+    """Each package with the first sentence of its docstring."""
+    lines = []
+    for folder in sorted(
+        path.parent for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("__init__.py")
+    ):
+        docstring = ast.get_docstring(ast.parse((folder / "__init__.py").read_text(encoding="utf-8"))) or ""
+        sentence = " ".join(docstring.split()).partition(". ")[0].rstrip(".")
+        name = "  " * (len(folder.relative_to(ROOT).parts) - 1) + f"{folder.name}/"
+        lines.append(f"{name:17}{sentence}\n")
+    return "".join(lines)
+
+
+def test_the_map_is_the_codes() -> None:
+    """One can see the architecture from the folder names, and the page says of each what its own docstring says."""
+    assert blocks(ROOT / "ARCHITECTURE.md", "text")[0]["text"] == the_map(), (
+        "see `python -m tests.project.test_documents`"
+    )
+
+
+def rewrite_map() -> None:
+    """Put that into the page."""
+    path = ROOT / "ARCHITECTURE.md"
+    text = path.read_text(encoding="utf-8").replace(blocks(path, "text")[0]["text"], the_map())
+    path.write_text(text, encoding="utf-8")
+
+
+def test_the_first_screen_says_what_is_shared() -> None:
+    """What a newcomer must know stands before anything else: how to install, run and test it, and what is shared."""
+    screen = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:28])
+    for words in ("**Shared**", "**Not shared**: your variables", "pip install .", "make demo", "make test"):
+        assert words in screen
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    for target in ("demo", "test"):
+        assert re.search(rf"^{target}:", makefile, re.MULTILINE)
+    assert "make test" in (ROOT / ".ci" / "run").read_text(encoding="utf-8")
+
+
+def test_each_distributed_class_has_its_section() -> None:
+    """What changes when the import is swapped is said class by class."""
+    headings = re.findall(r"^## (.*)$", (ROOT / "docs" / "swap.md").read_text(encoding="utf-8"), re.MULTILINE)
+    said = {name for heading in headings for name in re.findall(r"\w+", heading)}
+    mirrored = "Lock RLock Condition Semaphore BoundedSemaphore Event Barrier Queue LifoQueue PriorityQueue SimpleQueue"
+    assert set(mirrored.split()) <= said
+
+
+if __name__ == "__main__":
+    from tests.project import test_manpages
+
+    rewrite_reference()
+    rewrite_map()
+    test_manpages.rewrite()

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A kind is declared once on each side, and all its parts are found from there: this says which one is missing."""
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading._client.kinds import KINDS, Family
+from dthreading._client.proxies.proxy import local_class_of
+from dthreading.testing.history.models import MODELS
+from replicas import objects
+from replicas.objects.base import Replicated
+from tests.faults.sim.checkers.models import reference
+
+EACH = pytest.mark.parametrize("kind", KINDS.values(), ids=list(KINDS))
+
+
+def test_both_sides_and_the_simulator_know_the_same_kinds():
+    assert {*KINDS, "Object"} == set(objects.KINDS) == set(reference.MODELS)
+
+
+@EACH
+def test_users_find_its_class_which_has_a_local_one_and_a_model(kind):
+    package = dthreading.queue if kind.family is Family.QUEUE else dthreading
+    assert kind.name in package.__all__
+    assert getattr(package, kind.name) is kind.load()
+    assert kind.load()._proxy_kind == kind.name
+    assert kind.load() in local_class_of
+    assert kind.family is Family.CONDITION or MODELS[kind.name].__name__ == kind.name
+
+
+@EACH
+def test_the_replicas_do_what_its_family_says(kind):
+    """Commands and the pytest plugin go by the family, and replicas by the class."""
+    cls = objects.KINDS[kind.name]
+    assert cls.operations[kind.load()._proxy_probe[0]].reads
+    assert cls.excludes == (kind.family in {Family.LOCK, Family.SEMAPHORE})
+    assert (cls.releases is not Replicated.releases) == (kind.family is Family.LOCK)
+    assert kind.family is Family.OTHER or cls.session_ended is not Replicated.session_ended

@@ -1,0 +1,136 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What shells and `man` know of our programs is made of the programs' own options.
+
+`python -m tests.project.test_documents` writes the pages anew.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dthreading.commands.cli import make_parser
+from replicas.daemon.settings import option_table
+
+ROOT = Path(__file__).resolve().parents[2]
+FOLDER = ROOT / "docs" / "man"
+PROGRAMS = {
+    "dthreading": (make_parser, "ask a group of dthreading replicas, and change who is in it"),
+    "dthreading-server": (option_table.parser, "one replica of a dthreading group"),
+}
+
+
+def plain(text: str) -> str:
+    """As roff takes it for text."""
+    text = text.replace("\\", r"\e").replace("-", r"\-").replace("`", r"\(ga")
+    return re.sub(r"^([.'])", r"\\&\1", text, flags=re.MULTILINE)
+
+
+def command_of(action: argparse.Action) -> dict[str, argparse.ArgumentParser]:
+    return action.choices if isinstance(action.choices, dict) else {}
+
+
+def arguments(parser: argparse.ArgumentParser, without: frozenset[str] = frozenset()) -> Iterator[str]:
+    """One paragraph for each."""
+    for action in parser._actions:
+        if action.help == argparse.SUPPRESS or action.dest in without or command_of(action):
+            continue
+        takes = "|".join(action.choices) if action.choices else action.metavar
+        names = ", ".join(rf"\fB{plain(name)}\fR" for name in action.option_strings)
+        value = rf"\fI{plain(str(takes))}\fR" if takes and action.nargs != 0 else ""
+        yield f".TP\n{' '.join(filter(None, (names, value)))}\n{plain(action.help or '')}"
+
+
+def commands(parser: argparse.ArgumentParser, common: frozenset[str], above: str = "") -> Iterator[str]:
+    """Each command, with those below it, and what only it takes."""
+    for action in parser._actions:
+        helps = {choice.dest: choice.help for choice in getattr(action, "_choices_actions", ())}
+        for name, command in command_of(action).items():
+            yield f'.SS "{plain(above + name)}"\n{plain(helps.get(name) or command.description or "")}'
+            yield from arguments(command, common)
+            yield from commands(command, common, f"{above}{name} ")
+
+
+def page(program: str) -> str:
+    make, about = PROGRAMS[program]
+    parser = make()
+    inner = next((found for action in parser._actions if (found := command_of(action))), {})
+    common = inner["status"] if inner else None
+    codes, _, rest = (parser.epilog or "").partition("\n\n")
+    parts = [
+        '.\\" SPDX-License-Identifier: Apache-2.0',
+        f'.TH {program.upper()} 1 "" dthreading "User Commands"',
+        f".SH NAME\n{plain(program)} \\- {plain(about)}",
+        f".SH SYNOPSIS\n\\fB{plain(program)}\\fR {'[OPTIONS] COMMAND ...' if inner else '[OPTIONS]'}",
+        f".SH DESCRIPTION\n{plain(parser.description or '')}",
+        ".SH OPTIONS",
+        *arguments(parser),
+    ]
+    if common is not None:
+        shared = frozenset(action.dest for action in common._actions)
+        parts += [".SH OPTIONS OF COMMANDS THAT ASK A GROUP", *arguments(common, frozenset({"help"}))]
+        parts += [".SH COMMANDS", *commands(parser, shared)]
+    parts += [
+        f".SH EXIT STATUS\n.nf\n{plain(codes.partition(chr(10))[2])}\n.fi",
+        f".SH SEE ALSO\n{plain(rest.strip())}",
+    ]
+    return "\n".join(parts) + "\n"
+
+
+def rewrite() -> None:
+    for program in PROGRAMS:
+        (FOLDER / f"{program}.1").write_text(page(program), encoding="utf-8")
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_the_manual_page_has_the_programs_options(program: str) -> None:
+    assert (FOLDER / f"{program}.1").read_text(encoding="utf-8") == page(program), (
+        "see `python -m tests.project.test_documents`"
+    )
+
+
+@pytest.mark.skipif(shutil.which("man") is None, reason="there is no `man` here")
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_man_shows_it_without_a_complaint(program: str) -> None:
+    words = ["man", "--warnings", "--local-file", str(FOLDER / f"{program}.1")]
+    shown = subprocess.run(
+        words, capture_output=True, text=True, check=True, env={"LC_ALL": "C.UTF-8", "PATH": "/usr/bin:/bin"}
+    )
+    assert not shown.stderr
+    text = re.sub(r"\s+", " ", re.sub(".\b", "", shown.stdout))
+    assert "--secret-file FILE" in text
+
+
+COMPLETE = """
+source {script}
+COMP_WORDS=({words}) COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)) COMP_TYPE=9 COMP_LINE="{words}" COMP_POINT=99
+$(complete -p {program} | sed 's/.*-F \\([^ ]*\\).*/\\1/') {program} "${{COMP_WORDS[-1]}}"
+printf '%s\\n' "${{COMPREPLY[@]}}"
+"""
+
+
+@pytest.mark.skipif(shutil.which("bash") is None, reason="there is no bash here")
+@pytest.mark.parametrize(
+    ("program", "words", "offered"),
+    [
+        ("dthreading-server", "dthreading-server --metr", {"--metrics", "--metrics-names"}),
+        ("dthreading", "dthreading memb", {"members"}),
+        ("dthreading", "dthreading members transf", {"transfer-leader"}),
+    ],
+)
+def test_a_shell_completes_our_words(program: str, words: str, offered: set[str], tmp_path: Path) -> None:
+    module = {"dthreading": "dthreading.commands", "dthreading-server": "replicas.cli"}[program]
+    made = subprocess.run(
+        [sys.executable, "-m", module, "--completion", "bash"], capture_output=True, text=True, check=True, cwd=ROOT
+    )
+    (tmp_path / "script").write_text(made.stdout)
+    text = COMPLETE.format(script=tmp_path / "script", words=words, program=program)
+    shown = subprocess.run(["bash", "-c", text], capture_output=True, text=True, check=True)
+    assert set(shown.stdout.split()) == offered, shown.stderr

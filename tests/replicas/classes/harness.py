@@ -1,0 +1,152 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes for tests: a state with a leader's part and hosts at hand, and a plain twin. No I/O."""
+
+from __future__ import annotations
+
+import importlib.util
+import itertools
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from dthreading.objects.bundler import pack
+from dthreading.testing.local.class_host import Hosting
+from dthreading.wire.classes import marks
+from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.marks import parameters_of
+from replicas.classes.methods import Method
+from replicas.machine import log_commands
+from replicas.machine.core import Effects, Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.paxos.values import Configuration, EntryKind, Member
+from tests.replicas.machine.harness import Bench, Handle
+
+NOW_S = 1_700_000_000.0
+
+_numbers = itertools.count(1)
+
+
+def module_of(text: str, folder: Path) -> Any:
+    """A module with that text, in a file of its own: classes are found by their files."""
+    name = f"written_{next(_numbers)}"
+    file = folder / f"{name}.py"
+    file.write_text(text, encoding="utf-8")
+    spec = importlib.util.spec_from_file_location(name, file)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[name] = module
+    spec.loader.exec_module(module)
+    return module
+
+
+class Led(Bench):
+    """A state whose leader runs what each entry brings, unless `holds`."""
+
+    def __init__(self) -> None:
+        settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+        super().__init__(Machine(Configuration("test", 1, (Member(1, "r1", b"1"),), settings)))
+        self.now_s, self.holds, self.name = NOW_S, False, ""
+        self.data = Data({})
+        self._ballots = itertools.count(1)
+        self._lead()
+
+    def _lead(self) -> None:
+        self._hosting: Hosting | None = None
+        self.leads(next(self._ballots))
+        self._hosting = Hosting(self.machine, lambda: self.now_s, self._apply)
+        self.go_on()
+
+    def _apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
+        effects = super().apply(value, kind)
+        if self._hosting is not None:
+            self._hosting.applied(effects)
+        return effects
+
+    def apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
+        effects = self._apply(value, kind)
+        self.go_on()
+        return effects
+
+    def go_on(self, seconds: float = 0) -> None:
+        """So much later."""
+        self.now_s += seconds
+        if self._hosting is not None and not self.holds:
+            self._hosting.run_until_idle()
+
+    def again(self) -> None:
+        """Another replica leads, from a snapshot, with new hosts."""
+        whole = self.machine.dump()
+        self.machine = Machine.restore([whole])
+        assert self.machine.dump() == whole
+        self._lead()
+
+    def bring(self, cls: type, version: int = 1) -> None:
+        """Each class that is brought is another text of the first."""
+        packed = pack(cls)
+        self.name = self.name or packed.program.name
+        module = self.name.rpartition(".")[0]
+        parts = [
+            part._replace(module=module) if part.module == cls.__module__ else part for part in packed.program.parts
+        ]
+        program = packed.program._replace(name=self.name, parts=tuple(parts))
+        self.data = Data(packed.classes)
+        self.do(log_commands.Define("n", version, program.encode(), replaces=True))
+
+    def attach(self, *arguments: Any, name: str = "it") -> Handle:
+        """A new client's."""
+        return self.open().attach("Object", name, self.name, self.data.dumps([[*arguments], {}]))
+
+    def say(self, handle: Handle, method: str, *values: Any) -> Any:
+        """What a call returns or raises."""
+        return self.result(handle.call(method, self.data.dumps([*values])))
+
+    def result(self, answer: Any) -> Any:
+        if type(answer) is tuple:
+            raise self.data.loads_error(*answer[:2])
+        return self.data.loads(answer) if type(answer) is bytes else answer
+
+    def logged_since(self, count: int) -> int:
+        """The bytes of all entries but so many."""
+        return sum(len(entry.value) for entry in self.log[count:])
+
+
+class Replica(Led):
+    """One object of a class, as a group has it; asked in the words of callers."""
+
+    def __init__(self, cls: type, *arguments: Any) -> None:
+        super().__init__()
+        self._cls = cls
+        self.bring(cls)
+        self.handle = self.attach(*arguments)
+
+    def call(self, name: str, *arguments: Any) -> Any:
+        """What the caller gets: a value, or the exception raised."""
+        function = getattr(self._cls, name)
+        function = getattr(function, "fget", function)
+        values = Method(name, function).values(arguments, {}) if parameters_of(function) else []
+        return self.say(self.handle, name, *values)
+
+
+class Plain:
+    """The same class, as Python runs it."""
+
+    def __init__(self, cls: type, *arguments: Any, **named: Any) -> None:
+        self.me = cls(*arguments, **named)
+
+    def call(self, name: str, *arguments: Any, caller: str = "") -> Any:
+        marks.present.caller = caller
+        value = getattr(type(self.me), name)
+        result = value.fget(self.me) if isinstance(value, property) else getattr(self.me, name)(*arguments)
+        return list(result) if hasattr(result, "__next__") else True if result is self.me else result
+
+
+def outcome_of(side: Any, call: Iterable[Any]) -> Any:
+    """What a call gives on one side, so that it can be compared."""
+    name, *arguments = call
+    try:
+        result = side.call(name, *arguments)
+    except Exception as error:
+        return type(error).__name__
+    return (type(result).__name__, result) if not hasattr(result, "__next__") else ("list", list(result))

@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is on `self`: the next host finds it as it was, a call that fails leaves it so, and a large dict costs what
+changes in it.
+"""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from textwrap import indent
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from dthreading.errors import LimitExceeded
+from replicas.classes import images
+from replicas.replica import executor
+from tests.replicas.classes.harness import Plain, Replica, module_of
+
+CLASS = """
+import io, itertools, json, random, re, socket, struct, tempfile, threading, time
+from collections import Counter, OrderedDict, defaultdict, deque
+from datetime import datetime, timedelta, timezone
+from typing import NamedTuple
+
+class Pair(NamedTuple):
+    left: object
+    right: object = None
+
+class Row:
+    def __init__(self, n, next=None): self.n, self.next = n, next
+    def get(self): return self.n
+
+class Tagged(dict):
+    __slots__ = ("tag",)
+
+class Failure(Exception):
+    def __init__(self, why, code): super().__init__(why); self.code = code
+
+def double(n): return 2 * n
+def adder(k): return lambda n: n + k
+
+class Box:
+    def __init__(self): self.kept = self.other = None
+    def keep(self):
+{keep}
+    def use(self):
+{use}
+"""
+
+CHAIN = "for n in range(5_000):\n    self.kept = Row(n, self.kept)\n    if n: self.kept.next.back = self.kept"
+
+
+def box(folder: Path, keep: str, use: str = "return str(self.kept)") -> Any:
+    return module_of(CLASS.format(keep=indent(keep, " " * 8), use=indent(use, " " * 8)), folder).Box
+
+
+@pytest.mark.parametrize(
+    ("keep", "use"),
+    [
+        ("self.kept = chr(0xD800)", "return self.kept"),
+        ("self.other = [1]; self.kept = Pair(self.other)", "self.other.append(2); return self.kept.left"),
+        ("self.other = Row(1); self.kept = {Pair(1, self.other): 1}", "return self.kept[Pair(1, self.other)]"),
+        ("self.kept = [(n,) for n in range(1_000)]; self.kept.append(self.kept)", "return len(self.kept[-1])"),
+        ("self.kept = {double: lambda n, *, m=2: n * m}", "return self.kept[double](3), self.kept.get(Row.get)"),
+        ("self.kept = adder(4), self.use", "return self.kept[0](1), self.kept[1] == self.use"),
+        ("self.kept = defaultdict(lambda: defaultdict(list))", "self.kept[1][2].append(3); return self.kept"),
+        ("self.kept = itertools.count(5), itertools.cycle('ab')", "return [next(one) for one in self.kept * 3]"),
+        ("self.kept = threading.Lock(), threading.Condition()", "with self.kept[0], self.kept[1]: return 1"),
+        ("self.kept = random.Random(4)", "return self.kept.random()"),
+        (
+            "self.kept = re.compile('a+'), struct.Struct('>H')",
+            "return self.kept[0].findall('aab'), self.kept[1].pack(1)",
+        ),
+        ("self.kept = io.StringIO(); self.kept.write('a')", "self.kept.write('b'); return self.kept.getvalue()"),
+        ("self.kept = time.monotonic", "return self.kept() > 0"),
+        ("self.kept = Failure('full', 7)", "return self.kept.args, self.kept.code"),
+        ("self.kept = Tagged(a=1); self.kept.tag = 2", "return self.kept, self.kept.tag"),
+        ("self.kept = datetime(2020, 1, 1, fold=1, tzinfo=timezone(timedelta(0), 'X'))", "return self.kept.tzname()"),
+        (CHAIN, "return self.kept.next.next.n, self.kept.next.back is self.kept"),
+    ],
+)
+def test_the_next_host_finds_what_was_kept(tmp_path: Path, keep: str, use: str) -> None:
+    cls = box(tmp_path, keep, use)
+    plain, replica = Plain(cls), Replica(cls)
+    for side in plain, replica:
+        side.call("keep")
+    replica.again()
+    assert replica.call("use") == plain.call("use")
+
+
+@pytest.mark.parametrize(
+    "kept", ["(n for n in range(3))", "{}.keys()", "threading.Thread()", "[io.BufferedReader(io.BytesIO())]"]
+)
+def test_what_cannot_be_kept_is_named_and_the_call_undone(tmp_path: Path, kept: str) -> None:
+    replica = Replica(box(tmp_path, f"self.other = 1; self.kept = {kept}", "return self.kept, self.other"))
+    with pytest.raises(TypeError, match=r"^self\.kept cannot be kept"):
+        replica.call("keep")
+    assert replica.call("use") == (None, None)
+
+
+def test_too_large_a_change_is_refused_and_a_large_one_comes_in_parts(tmp_path: Path) -> None:
+    """An entry that does not fit a frame would end the followers."""
+    replica = Replica(
+        box(tmp_path, "self.kept = bytes(20_000_000)", "self.other = bytes(15_000_000); return self.kept")
+    )
+    with pytest.raises(LimitExceeded, match="CHANGE_BYTES_MAX"):
+        replica.call("keep")
+    assert replica.call("use") is None
+    assert max(len(entry.value) for entry in replica.log) < executor.PART_BYTES + 1_000
+    assert len(replica.object("it").image) > 15_000_000
+
+
+def test_a_generator_is_used_up_inside_its_call(tmp_path: Path) -> None:
+    replica = Replica(box(tmp_path, "self.kept = 1; yield 1; raise ValueError(7)"))
+    with pytest.raises(ValueError, match="7"):
+        replica.call("keep")
+    assert replica.call("use") == "None"
+
+
+@settings(max_examples=200, derandomize=True, deadline=None, database=None)
+@given(st.lists(st.tuples(st.integers(0, 3_000), st.integers(0, 400), st.binary(max_size=400)), max_size=6))
+def test_hunks_make_the_new_image_of_the_old(edits: list[tuple[int, int, bytes]]) -> None:
+    new = old = random.Random(1).randbytes(1_500) * 2
+    for at, cut, put in edits:
+        new = new[:at] + put + new[at + cut :]
+    made, at = b"", 0
+    for start, end, put in images.difference(old, new):
+        assert at <= start <= end
+        made, at = made + old[at:start] + put, end
+    assert made + old[at:] == new

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a class does in a group is what it does in plain Python: the same answers, errors and state, method by
+method."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from textwrap import indent
+
+import pytest
+
+from tests.replicas.classes.harness import Plain, Replica, module_of
+
+REST, *SECTIONS = (Path(__file__).parent / "language.txt").read_text(encoding="utf-8").split("\n--- ")
+METHODS = dict(section.split("\n", 1) for section in SECTIONS)
+"""By what it is about, the text of a method of the class `Own`, with which the rest ends."""
+
+
+def text() -> str:
+    methods = (f"    def m{index}(self):\n{indent(body, ' ' * 8)}\n" for index, body in enumerate(METHODS.values()))
+    return f"{REST}\n{''.join(methods)}"
+
+
+@pytest.fixture(scope="module")
+def own(tmp_path_factory: pytest.TempPathFactory) -> type:
+    cls: type = module_of(text(), tmp_path_factory.mktemp("written")).Own
+    return cls
+
+
+@pytest.mark.parametrize("what", METHODS)
+def test_a_method_does_what_it_does_in_plain_python(what: str, own: type) -> None:
+    """Its answer, with the type of each part; and the object comes back from its image."""
+    name = f"m{list(METHODS).index(what)}"
+    plain, replica = Plain(own), Replica(own)
+    expected = plain.call(name)
+    found = replica.call(name)
+    assert found == expected
+    assert type(found) is type(expected)
+    replica.again()
+    assert replica.call("greet") == plain.call("greet")

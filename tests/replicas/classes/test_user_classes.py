@@ -1,0 +1,676 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Classes as users write them: they do what they do in plain Python, or are refused in one sentence that is right."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from pathlib import Path
+from textwrap import indent
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import dthreading as threading
+from dthreading._client.session.calls import CALL
+from dthreading.objects import named, reset, within
+from dthreading.objects.bundler import plain_class
+from dthreading.objects.class_proxy import Method
+from dthreading.testing import local
+from tests.call_helpers import until
+from tests.replicas.classes.harness import Plain, Replica, module_of, outcome_of
+
+HELPERS = """
+from enum import Enum
+LIMITS = (10, 20)
+SIZES = {"s": [1], "m": [2]}
+class Kind(Enum):
+    A = 1
+def _inner(n): return n + LIMITS[1]
+def helper(n): return _inner(n) * 2
+"""
+
+SHOP = """
+import helpers_of_users
+import helpers_of_users as own
+from collections import namedtuple
+from datetime import timedelta
+from typing import Generic, NamedTuple, TypedDict, TypeVar
+from helpers_of_users import Kind, helper
+from dthreading import objects
+
+T = TypeVar("T")
+Place = namedtuple("Place", "x y")
+
+class Item(TypedDict, total=False):
+    name: str
+
+class Entry(NamedTuple):
+    name: str
+    score: float = 0.0
+
+class Shelf(Generic[T]):
+    def __init__(self): self.things = []
+    def put(self, thing: T, *more: T): self.things += [thing, *more]; return len(self.things)
+
+@objects.replicated
+class Shop(Shelf[int]):
+    PAUSE = timedelta(seconds=3)
+    def __init__(self, limit=3):
+        super().__init__()
+        self._limit = limit
+    @property
+    def limit(self): return self._limit
+    @limit.setter
+    def limit(self, value): self._limit = value
+    def helped(self, own=5): return helper(1), helpers_of_users.helper(2), helpers_of_users.LIMITS, Kind.A, own
+    @objects.reads
+    def sizes(self): return [*own.SIZES, *helpers_of_users.SIZES["m"]]
+    def aliased(self): return own.Kind.A.name, own._inner(1)
+    def made(self): return Place(1, y=2), Entry("a"), Item(name="x"), self.PAUSE
+    def __getitem__(self, at): return self.things[at]
+    def __iter__(self): return iter(self.things)
+    def __contains__(self, thing): return thing in self.things
+    def __len__(self): return len(self.things)
+"""
+
+PLAY: tuple[tuple[Any, ...], ...] = (
+    ("put", 3), ("helped",), ("aliased",), ("sizes",), ("made",), ("limit",),
+    ("__getitem__", slice(0, 2)), ("__iter__",), ("__contains__", 3), ("__len__",),
+)  # fmt: skip
+
+
+@pytest.fixture
+def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    (tmp_path / "helpers_of_users.py").write_text(HELPERS, encoding="utf-8")
+    monkeypatch.syspath_prepend(str(tmp_path))
+    return module_of(SHOP, tmp_path).Shop
+
+
+def test_what_users_write_does_the_same_on_a_replica(shop: Any) -> None:
+    """Helpers of other files, by either import; types made by calls; bases in brackets; slices and iterators."""
+    plain, replica = Plain(plain_class(shop)), Replica(plain_class(shop))
+    for call in PLAY:
+        assert outcome_of(replica, call) == outcome_of(plain, call), call
+    replica.again()
+
+
+def test_it_is_used_like_any_object(shop: Any) -> None:
+    with local.group() as group:
+        shared = shop()
+        shared.put(1, 2, 3)
+        shared.limit = 7
+        assert (shared.limit, shared[0], shared[1:], 3 in shared, len(shared), list(shared)) == (
+            7, 1, [2, 3], True, 3, [1, 2, 3],
+        )  # fmt: skip
+        with pytest.raises(AttributeError, match="'other' cannot be set here: what is on self is kept by the group"):
+            shared.other = 3
+        assert not group.faults
+
+
+MEETING = """
+from dthreading.objects import replicated, then, when
+
+@replicated
+class Meeting:
+    def __init__(self, size): self.size, self.here, self.round = size, 0, 0
+    def wait(self):
+        self.here += 1
+        if self.here == self.size: self.here, self.round = 0, self.round + 1
+        return then(self._begins, self.round + (self.here > 0))
+    @when(lambda self, number: self.round >= number)
+    def _begins(self, number): return number
+    def __str__(self): return f"meeting {self.round}"
+"""
+
+
+def test_a_caller_is_sent_on_to_a_method_that_nobody_else_may_call(tmp_path: Path) -> None:
+    """So many that some begin to use the object while others still bring its class."""
+    parties = 12
+    with (
+        ThreadPoolExecutor(parties) as pool,
+        local.group() as group,
+    ):  # whose end ends those who wait, if one has failed
+        meeting = module_of(MEETING, tmp_path).Meeting(parties)
+        assert [one.result() for one in as_completed([pool.submit(meeting.wait) for _ in range(parties)])] == [
+            1
+        ] * parties
+        assert str(meeting) == "meeting 1"
+        with pytest.raises(TypeError, match="has no method"):
+            meeting._shared_call(Method("_begins", "call", CALL), [1])
+        assert not group.faults
+
+
+def test_a_call_keeps_its_object_while_another_thread_brings_the_class(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other one turns the proxy to the object anew; what this call is made to must stay attached until it ends."""
+    with local.group() as group:
+        meeting, client = module_of(MEETING, tmp_path).Meeting(1), group.own
+        call, detach = client.call, client.detach
+        let_go: list[Any] = []
+
+        def overtaken(target: Any, *arguments: Any, **named: Any) -> Any:
+            monkeypatch.setattr(client, "call", call)
+            with ThreadPoolExecutor(1) as other:
+                assert other.submit(meeting.wait).result() == 1
+            assert target not in let_go
+            return call(target, *arguments, **named)
+
+        monkeypatch.setattr(client, "call", overtaken)
+        monkeypatch.setattr(client, "detach", lambda target, pin=None: (let_go.append(target), detach(target, pin)))
+        assert meeting.wait() == 2
+        assert let_go
+
+
+def test_each_local_group_of_a_process_gets_to_know_a_class(tmp_path: Path) -> None:
+    """Each test of a user's has a group of its own, and the class is that of his module."""
+    cls = module_of(MEETING, tmp_path).Meeting
+    for _ in range(2):
+        with local.group():
+            assert cls(1).wait() == 1
+
+
+SEATS = """
+from dthreading.objects import replicated, when
+
+@replicated
+class Seats:
+    def __init__(self): self.free = 1
+    @when(lambda self: self.free)
+    def take(self): self.free -= 1
+"""
+
+
+def test_an_object_is_not_new_when_one_who_waited_has_used_its_reset(tmp_path: Path) -> None:
+    """Else it would be dropped with its last user, and what was taken would be free again."""
+    with ThreadPoolExecutor(1) as pool, local.group() as group:
+        seats = named("seats", module_of(SEATS, tmp_path).Seats)
+        seats.take()
+        (shared,) = group.machine.registry.objects.values()
+        waits = pool.submit(seats.take)
+        until(lambda: any(shared.queues))
+        reset(seats)
+        waits.result()
+        assert not shared.is_initial()
+
+
+BELLS = """
+from dthreading.objects import at, reads, replicated
+
+@replicated
+class Bells:
+    def __init__(self, *times): self.times, self.rung = list(times), 0
+    @at(lambda self: min(self.times, default=None))
+    def _ring(self): self.times.remove(min(self.times)); self.rung += 1
+    @property
+    def count(self): return self.rung
+"""
+
+
+def test_what_is_due_at_one_time_is_done_one_after_the_other(tmp_path: Path) -> None:
+    """A method that does one thing a time is called again, though the next is due at the same moment."""
+    with local.group():
+        bells = module_of(BELLS, tmp_path).Bells(1.0, 1.0, 2.0)
+        until(lambda: bells.count == 3)
+
+
+GATE = """
+import time
+from datetime import datetime, timedelta
+from dthreading.objects import at, caller, reads, replicated, when
+
+@replicated
+class Gate:
+    def __init__(self, seconds): self.opens, self.closes, self.is_open = time.time() + seconds, None, False
+    @when(lambda self: caller() and time.time() >= self.opens)
+    def enter(self): self.is_open, self.closes = True, datetime.now() + timedelta(seconds=5)
+    @at(lambda self: self.closes)
+    def _close(self): self.is_open, self.closes = False, None
+    @reads
+    def look(self): return self.is_open
+"""
+
+
+def test_time_alone_lets_who_waits_go_on(tmp_path: Path) -> None:
+    """A guard that looks at the clock is asked again, and what is due at a datetime is done, though nobody calls."""
+    with ThreadPoolExecutor(1) as pool, local.group() as group:
+        gate = named("gate", module_of(GATE, tmp_path).Gate, 5)
+        assert not gate.look()
+        (shared,) = group.machine.registry.objects.values()
+        waits = pool.submit(gate.enter)
+        until(lambda: any(shared.queues))
+        group.tell_time()
+        assert not waits.done()
+        group.clock.advance(6)
+        until(lambda: group.tell_time() or waits.done())
+        waits.result()
+        assert gate.look()
+        group.clock.advance(6)
+        until(lambda: group.tell_time() or not gate.look())
+        assert not group.faults
+
+
+KINDS = """
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+from dthreading.objects import reads, replicated, when
+
+T = TypeVar("T")
+
+@replicated
+class Box(Generic[T]):
+    SIZE = 3
+    limit = 5
+    def __init__(self, *things: T): self.things = {thing: 0 for thing in things}; self.errors = []
+    @when(lambda self, *things: all(thing in self.things for thing in things))
+    def have(self, *things: T): return len(things)
+    @when(lambda self, *, least: len(self.things) >= least)
+    def many(self, *, least=0): return len(self.things)
+    def allow(self, limit): self.limit = limit
+    def __enter__(self): return self
+    def __exit__(self, kind, *about): self.errors.append((kind, about))
+    @reads
+    def seen(self): return self.limit, self.errors
+
+@replicated
+@dataclass
+class Settings:
+    name: str = "none"
+    changes: int = field(default=0, init=False)
+    def change(self, name): self.name = name; self.changes += 1; return self.changes
+"""
+
+
+def test_guards_take_arguments_as_methods_do(tmp_path: Path) -> None:
+    with local.group() as group:
+        box = module_of(KINDS, tmp_path).Box("a", "b")
+        assert box.have("b", "a") == 2
+        assert box.many(least=2) == 2
+        with pytest.raises(TimeoutError):
+            within(0, box.have, "a", "c")
+        assert not group.faults
+
+
+def test_a_class_that_is_generic_can_be_named_with_its_types(tmp_path: Path) -> None:
+    cls = module_of(KINDS, tmp_path).Box
+    with local.group():
+        assert cls[str]("a").have("a") == 1
+        assert named("box", cls[str], "a").have("a") == 1
+
+
+def test_a_wrong_name_is_told_in_words(tmp_path: Path) -> None:
+    cls: Any = module_of(KINDS, tmp_path).Box
+    with local.group():
+        box = named("box", cls)
+        assert box.have() == 0
+        with pytest.raises(threading.ObjectMismatch, match=r"'box' .* is a written_\d+\.Box\(\), not a Lock\(\)"):
+            threading.Lock(name="box").acquire()
+        with pytest.raises(TypeError, match=r"the name comes first: named\('box', Box\)"):
+            named(cls, "box")
+
+
+def test_a_subclass_is_replicated_as_well_or_refused(tmp_path: Path) -> None:
+    """Else its own methods would run here, each call in them by itself, and others could come between."""
+    cls: Any = module_of(KINDS, tmp_path).Box
+
+    class Larger(cls):  # type: ignore[misc]
+        def both(self) -> Any:
+            return self.have(), self.many()
+
+    with local.group():
+        for make in (Larger, lambda: named("larger", Larger)):
+            with pytest.raises(TypeError, match="Larger is not replicated, though its base Box is: decorate it, too"):
+                make()
+
+
+def test_the_default_of_an_attribute_is_not_taken_for_its_value(tmp_path: Path) -> None:
+    """The class has it, and each object for itself: that one is with the group."""
+    module = module_of(KINDS, tmp_path)
+    with local.group():
+        box, settings = module.Box(), module.Settings("ours")
+        box.allow(7)
+        assert (box.SIZE, box.seen()[0], settings.change("theirs")) == (3, 7, 1)
+        for owner, name in ((box, "limit"), (settings, "changes"), (settings, "name")):
+            with pytest.raises(AttributeError, match=f"has no attribute '{name}' here: what is on self is kept"):
+                getattr(owner, name)
+            with pytest.raises(AttributeError, match=f"'{name}' cannot be set here"):
+                setattr(owner, name, 1)
+
+
+def test_an_error_inside_with_reaches_exit_as_text(tmp_path: Path) -> None:
+    """No other process may know its class. It must not be hidden by one of ours, nor the end be left out."""
+    with local.group():
+        box = module_of(KINDS, tmp_path).Box()
+        with pytest.raises(ZeroDivisionError), box:
+            1 // 0
+        with box:
+            pass
+        assert box.seen()[1] == [
+            ("ZeroDivisionError", ("integer division or modulo by zero", None)),
+            (None, (None, None)),
+        ]
+
+
+KEYS = """
+from enum import StrEnum
+from dthreading.wire.classes.data import Data
+Size = StrEnum("Size", "SMALL LARGE")
+data = Data({"Size": Size})
+assert data.loads(data.dumps({Size.LARGE: 1, "other": 2})) == {Size.LARGE: 1, "other": 2}
+"""
+
+
+@pytest.mark.parametrize("pure", ["", "1"])
+def test_members_of_an_enum_of_texts_are_keys(pure: str) -> None:
+    """msgpack comes in two makes, and replicas may have either."""
+    subprocess.run([sys.executable, "-c", KEYS], env={**os.environ, "MSGPACK_PUREPYTHON": pure}, check=True)
+
+
+WATCH = """
+import time
+from dthreading.objects import reads, replicated
+
+@replicated
+class Watch:
+    def __init__(self): self.laps = 0
+    def lap(self): self.laps += 1
+    @reads
+    def since(self, lap=0): return self.laps - lap
+    @reads
+    def now(self): return time.time()
+"""
+
+
+def test_a_read_is_answered_as_things_are(tmp_path: Path) -> None:
+    """Also one that rests on the time."""
+    with local.group() as group:
+        watch = module_of(WATCH, tmp_path).Watch()
+        assert (watch.since(), watch.since(), watch.since(2)) == (0, 0, -2)
+        watch.lap()
+        assert (watch.since(), watch.since(2)) == (1, -1)
+        began = watch.now()
+        until(lambda: group.tell_time() or watch.now() > began)
+        assert not group.faults
+
+
+SHAPES = """
+from abc import ABC, abstractmethod
+from dthreading.objects import replicated
+
+class Shape(ABC):
+    @abstractmethod
+    def area(self): ...
+    def twice(self): return 2 * self.area()
+
+class Square(Shape):
+    def __init__(self, side): self.side = side
+    def area(self): return self.side ** 2
+
+@replicated
+class Drawing(ABC):
+    def __init__(self): self.shapes = [Square(2)]
+    def areas(self): return [shape.twice() for shape in self.shapes if isinstance(shape, Shape)]
+    def add(self): self.shapes.append(Shape())
+    @abstractmethod
+    def title(self): ...
+
+@replicated
+class Plan(Drawing):
+    def title(self): return "plan"
+"""
+
+
+def test_an_abstract_class_has_no_instances(tmp_path: Path) -> None:
+    """Neither for callers, who hear Python's own words, nor inside of a method."""
+    shapes = module_of(SHAPES, tmp_path)
+    with local.group() as group:
+        for make in (shapes.Drawing, lambda: named("drawing", shapes.Drawing)):
+            with pytest.raises(TypeError, match="Can't instantiate abstract class Drawing"):
+                make()
+        plan = named("plan", shapes.Plan)
+        with pytest.raises(TypeError):
+            plan.add()
+        assert (plan.areas(), plan.title()) == ([8], "plan")
+        assert not group.faults
+
+
+TALLY = """
+from dthreading.objects import replicated
+
+@replicated
+class Tally:
+    def __init__(self, count=0): self.count = count
+    def __iadd__(self, n): self.count += n; return self
+    def __add__(self, n): return self.count + n if isinstance(n, int) else NotImplemented
+    def __radd__(self, n): return n + self.count
+    def __lt__(self, n): return self.count < n
+    def __int__(self): return self.count
+    def __next__(self):
+        if not self.count: raise StopIteration
+        self.count -= 1
+        return self.count
+    def __iter__(self): return self
+"""
+
+
+def test_operators_are_calls_like_any_other(tmp_path: Path) -> None:
+    """What a class defines can be used; where it says that it cannot do it, Python's own sentence comes."""
+    with local.group() as group:
+        first = tally = named("tally", module_of(TALLY, tmp_path).Tally)
+        tally += 3
+        assert tally is first
+        assert (tally + 1, sum([tally]), tally < 4, int(tally), list(tally)) == (4, 3, True, 3, [2, 1, 0])
+        with pytest.raises(TypeError, match="unsupported operand"):
+            tally + "x"
+        assert not group.faults
+
+
+PARCELS = """
+import helpers_of_users, threading
+from dataclasses import dataclass
+from uuid import UUID
+from helpers_of_users import NOTHING
+from dthreading.objects import replicated
+
+class Parcel:
+    def __init__(self, number): self.number = number
+
+class Courier:
+    def __init__(self): self.turn = threading.Lock()
+
+@dataclass
+class Letter:
+    id: UUID
+
+@dataclass
+class Card(Letter): pass
+
+Post = Parcel | Letter
+ANY = object()
+
+@replicated
+class Office:
+    def __init__(self): self.shelf, self.last = [], NOTHING
+    def give(self, post: Post, by: Courier | None = None):
+        self.last = post
+        self.shelf.append(post)
+        return len(self.shelf)
+    def take(self, kind: helpers_of_users.Kind | object = ANY, default=NOTHING):
+        if self.shelf: return self.shelf.pop()
+        if default is helpers_of_users.NOTHING: raise LookupError(kind is ANY, self.last is NOTHING)
+        return default
+"""
+
+
+def test_what_annotations_name_and_marks_can_be_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whatever these classes are, and by whichever name. Another one is in nobody's way until then."""
+    (tmp_path / "helpers_of_users.py").write_text(f"{HELPERS}NOTHING = object()\n", encoding="utf-8")
+    monkeypatch.syspath_prepend(str(tmp_path))
+    monkeypatch.delitem(sys.modules, "helpers_of_users", raising=False)
+    post = module_of(PARCELS, tmp_path)
+    with local.group() as group:
+        office = post.Office()
+        letter = post.Letter(UUID(int=7))
+        assert (office.give(post.Parcel(5)), office.give(letter), office.take(), office.take().number) == (
+            1,
+            2,
+            letter,
+            5,
+        )
+        assert office.take(default=post.ANY) is post.ANY
+        with pytest.raises(LookupError) as error:
+            office.take()
+        assert error.value.args == (True, False)
+        for thing in (post.Card(UUID(int=8)), post.Courier()):
+            with pytest.raises(TypeError, match="is no plain data, nor of a class that the replicated one uses or"):
+                office.give(thing)
+        assert not group.faults
+
+
+def test_the_modules_of_an_installed_program_are_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What runs where it was written runs where it was installed, too."""
+    package = tmp_path / "site-packages" / "shop_of_users"
+    package.mkdir(parents=True)
+    (package / "__init__.py").touch()
+    (package / "prices.py").write_text("def total(n): return n * 3\n", encoding="utf-8")
+    (package / "till.py").write_text(
+        "from shop_of_users import prices\nfrom dthreading.objects import replicated\n"
+        "@replicated\nclass Till:\n    def sum(self, n): return prices.total(n)\n",
+        encoding="utf-8",
+    )
+    monkeypatch.syspath_prepend(str(package.parent))
+    with local.group():
+        assert importlib.import_module("shop_of_users.till").Till().sum(2) == 6
+
+
+DECORATED = """
+import functools
+from contextlib import contextmanager
+from dthreading.objects import replicated
+
+def twice(function):
+    @functools.wraps(function)
+    def inner(*arguments): return 2 * function(*arguments)
+    return inner
+
+@twice
+def one_more(n): return n + 1
+
+@contextmanager
+def noted(log):
+    log.append("in")
+    yield
+    log.append("out")
+
+def adding(k):
+    def add(n): return n + k
+    return add
+
+add_five = adding(5)
+
+@replicated
+class Sums:
+    def __init__(self): self.log = []
+    def sum(self, n):
+        with noted(self.log): self.log.append(one_more(n) + add_five(n))
+        return self.log
+"""
+
+
+def test_functions_that_others_have_made_do_what_they_do_in_plain_python(tmp_path: Path) -> None:
+    cls = module_of(DECORATED, tmp_path).Sums
+    with local.group():
+        assert cls().sum(1) == ["in", 10, "out"] == plain_class(cls)().sum(1)
+
+
+SHELF = """
+from collections.abc import MutableMapping
+from dthreading.objects import replicated
+
+@replicated
+class Shelf(MutableMapping):
+    def __init__(self): self.things = {}
+    def __getitem__(self, name): return self.things[name]
+    def __setitem__(self, name, thing): self.things[name] = thing
+    def __delitem__(self, name): del self.things[name]
+    def __iter__(self): return iter(self.things)
+    def __len__(self): return len(self.things)
+    def names(self): return self.things.keys()
+    def add(self, pairs, names): self.things.update(pairs); return [*names]
+    def keep(self): self.names_of = self.things.keys()
+"""
+
+
+def test_views_of_dicts_are_lists_on_their_way(tmp_path: Path) -> None:
+    """Both ways; but none can be kept."""
+    with local.group() as group:
+        shelf = module_of(SHELF, tmp_path).Shelf()
+        mine = {"a": 1, "b": 2}
+        assert shelf.add(mine.items(), mine.keys()) == ["a", "b"]
+        assert (shelf.names(), dict(shelf), shelf.items()) == (["a", "b"], mine, [("a", 1), ("b", 2)])
+        with pytest.raises(TypeError, match=r"self\.names_of cannot be kept"):
+            shelf.keep()
+        assert not group.faults
+
+
+@pytest.mark.parametrize("base", ["dict", "list", "set", "int", "str", "Decimal", "datetime", "deque"])
+def test_a_class_that_is_made_of_data_is_refused(base: str, tmp_path: Path) -> None:
+    """Its callers would have a proxy without what makes it one."""
+    head = "from collections import deque; from datetime import datetime; from decimal import Decimal\n"
+    with pytest.raises(TypeError, match=rf"A is a kind of {base}, .* keep one on self"):
+        module_of(f"{head}from dthreading.objects import replicated\n@replicated\nclass A({base}): pass\n", tmp_path)
+
+
+REFUSED = {
+    "def f(self): kept[1] = 2": "kept, which A uses, is a dict that changes, which the group does not keep: keep it on",
+    "def f(self): DONE[1] = 2": "DONE, which A uses, is a dict that changes, which the group does not keep: keep it on",
+    "def f(self): return next(NUMBERS)": "NUMBERS, which A uses, is a count that changes, which the group does not",
+    "def f(self):\n    global kept": "kept is a global, which the group does not keep: keep it on self",
+    "items = []\ndef f(self): self.items.append(1)": "A.items is a list that all its objects would share",
+    "ITEMS = []\ndef f(self): self.ITEMS.append(1)": "A.ITEMS is a list that all its objects would share",
+    "@counted\ndef f(self): pass": "f() changes the variable count around it, which the group does not keep",
+    "@when(lambda self, b: b)\ndef f(self, a): pass": "the guard of f() asks for 'b', and the method's arguments",
+    "@contextmanager\ndef f(self): yield": "f() would return a context manager, which cannot be sent: write it",
+    "def f(self): return rate": "rate, which A uses, is set by a `global`, which the group does not keep: keep it on",
+    "def f(self): A.count = 1": "count is set on A, which the group does not keep: keep it on self",
+    "def f(self): type(self).count += 1": "count is set on the class, which the group does not keep: keep it on self",
+    "items = object()\ndef f(self): pass": "A.items is an object(), which cannot be sent from there: make it above",
+    "@at(3)\ndef f(self): pass": "@at above f() takes a function that says when: @at(lambda self: self.ends)",
+    "@at(lambda self: 3)\ndef f(self, x): pass": "f() is called by itself, as @at says, and given nothing",
+    "@left\ndef f(self): pass": "f() is called by itself, as @left says, and given who has left, and nothing else",
+    "def f(self): return named('b', A)": "A uses named(), and a method cannot call other objects of the group",
+    "async def f(self): pass": "calls of an object happen one after the other, so write f() without async",
+}
+
+BEFORE = """
+import functools, itertools
+from contextlib import contextmanager
+from dthreading.objects import at, left, named, replicated, when
+kept, DONE, NUMBERS = {}, {}, itertools.count()
+def counted(method, count=0):
+    @functools.wraps(method)
+    def counting(self):
+        nonlocal count
+        count += 1
+    return counting
+rate = 1
+def set_rate(n):
+    global rate
+@replicated
+class A:
+"""
+
+
+@pytest.mark.parametrize("body", REFUSED)
+def test_what_cannot_be_is_refused_with_its_line(body: str, tmp_path: Path) -> None:
+    with pytest.raises(TypeError) as refusal:
+        module_of(f"{BEFORE}{indent(body, '    ')}\n", tmp_path)
+    place, _, why = str(refusal.value).partition(".py:")
+    assert place.startswith(str(tmp_path))
+    assert why.partition(": ")[0] in {"17", "18"}
+    assert why.partition(": ")[2].startswith(REFUSED[body])

@@ -1,0 +1,321 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an operator does with a group whose log PostgreSQL keeps, and what it is told."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from dthreading.wire.auth.keys import Key
+from dthreading.wire.group_ids import descends
+from replicas.daemon.database import saved_states, tables
+from replicas.daemon.database.tables import FORMAT, Tables
+from replicas.daemon.process.exits import FatalError
+from replicas.daemon.settings.options import BadOptions, parse
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.paxos.values import Configuration
+from replicas.storage import MemoryStorage
+from tests.cluster import ROOT, Cluster
+from tests.replicas.daemon.database.nemesis import DatabaseFire
+from tests.replicas.daemon.database.postgres import Postgres, Servers, Swallower
+
+Start = Callable[..., Any]
+
+ADD = "named('n', Counter).add(2)"
+URL = "postgresql://locks@db.example.org/locks"
+
+
+def server(*words: object) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "replicas.cli", *map(str, words)]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=120)
+
+
+def refusal(url: str, folder: Path) -> str:
+    done = server("--database", url, "--listen", "127.0.0.1:0", "--secret-file", folder / "secret")
+    assert done.returncode == 2, done.stderr
+    assert "Traceback" not in done.stderr
+    return done.stderr
+
+
+# --- options
+
+
+@pytest.mark.parametrize(
+    "words", ["--cluster a:1", "--join a:1", "--replace 1", "--data-dir d", "--memory", "--check d", "--embedded d"]
+)
+def test_what_makes_no_sense_beside_it_is_refused(words: str) -> None:
+    with pytest.raises(BadOptions, match=f"goes without {words.split(maxsplit=1)[0]}"):
+        parse(["--database", URL, *words.split()], {})
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://me:hush@db/x",
+        "postgresql://db/x?password=hush",
+        "postgresql://db/x?sslpassword=hush",
+        "password = hush",
+    ],
+)
+def test_a_password_is_taken_from_a_file_and_not_from_the_command_line(url: str, tmp_path: Path) -> None:
+    with pytest.raises(BadOptions, match="PGPASSFILE") as refused:
+        parse(["--database", url], {})
+    assert "hush" not in str(refused.value)
+    (tmp_path / "server.toml").write_text(f'database = "{url}"')
+    assert parse(["--config", str(tmp_path / "server.toml")], {}).database == url
+
+
+def test_a_port_is_no_password() -> None:
+    url = "postgresql://db:5432/x?user=me@example.org"
+    assert parse(["--database", url], {}).database == url
+
+
+@pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
+def test_a_password_that_breaks_its_url_is_not_shown(password: str) -> None:
+    """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
+    with pytest.raises(FatalError, match="%2F") as refused:
+        Tables(f"postgresql://me:{password}@db/x")
+    assert "hush" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "url", ["postgresql://me%40x:a%2F%40@db/x%40y", "postgresql://db:1/x?user=me@x", "postgresql://", "host=@abstract"]
+)
+def test_an_at_sign_may_stand_elsewhere(url: str) -> None:
+    assert Tables(url).name == ""
+
+
+def test_an_empty_one_is_a_variable_that_is_not_set() -> None:
+    with pytest.raises(BadOptions, match="--database is empty"):
+        parse(["--database", ""], {})
+
+
+def test_it_can_be_installed_as_a_service(tmp_path: Path) -> None:
+    done = server("install", "--dry-run", "--root", tmp_path, "--database", URL)
+    assert done.returncode == 0, done.stderr
+    assert f'database = "{URL}"' in done.stdout
+    assert "data-dir" not in done.stdout
+
+
+def test_a_service_is_told_where_its_password_belongs(tmp_path: Path) -> None:
+    """Not in its options, which all may read."""
+    (tmp_path / "server.toml").write_text('database = "postgresql://me:hush@db/x"')
+    done = server("install", "--dry-run", "--root", tmp_path, "--config", tmp_path / "server.toml")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "/var/lib/dthreading/.pgpass" in done.stderr
+    assert "hush" not in done.stderr
+
+
+def test_a_restore_is_refused_before_half_a_service_is_made(tmp_path: Path) -> None:
+    done = server("install", "--dry-run", "--root", tmp_path, "--database", URL, "--restore", tmp_path / "backup")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "--restore FILE --database URL" in done.stderr
+
+
+@pytest.mark.parametrize(("url", "why"), [("locks", "is no connection string"), ("host=a..b", "cannot be looked up")])
+def test_what_names_no_database_is_refused(url: str, why: str, tmp_path: Path) -> None:
+    assert why in refusal(url, tmp_path)
+
+
+# --- the database
+
+
+@pytest.mark.deep
+def test_a_role_with_the_rights_of_the_page_is_enough(postgres: Postgres, program: Start, tmp_path: Path) -> None:
+    """Whatever its own settings are, and though it may not see which database it is. Less is refused in a sentence."""
+    assert "does not exist" in refusal(f"{postgres.url} dbname=none", tmp_path)
+    postgres.primary.ask("CREATE ROLE locks LOGIN; CREATE SCHEMA locks; ALTER ROLE locks SET search_path = locks")
+    url = f"{postgres.url} user=locks dbname=postgres"
+    assert "--print-schema" in refusal(url, tmp_path)
+    (grants,) = re.findall(r"```sql\n(GRANT.*?)```", (ROOT / "docs/postgres.md").read_text(), re.DOTALL)
+    postgres.primary.ask(f"SET search_path = locks; {server('--print-schema').stdout} {grants}")
+    for setting in ("client_min_messages = debug5", "default_transaction_isolation = serializable"):
+        postgres.primary.ask(f"ALTER ROLE locks SET {setting}")
+    postgres.primary.ask("REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC")
+    with Servers(url) as group:
+        does = program(group)
+        assert does("put([1])") is None
+        assert group.command("backup", tmp_path / "backup").returncode == 0
+        group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM locks.dthreading_group"))
+        group.restart()
+        assert does("drain()") == [1]
+    postgres.primary.ask(f"UPDATE locks.dthreading_group SET format = {FORMAT + 1}")
+    assert "a newer version has made the tables" in refusal(url, tmp_path)
+
+
+@pytest.mark.deep
+def test_snapshots_keep_the_log_short_and_a_damaged_one_is_refused(
+    postgres: Postgres, group: Servers, program: Start, tmp_path: Path
+) -> None:
+    does = program(group)
+    for _ in range(2):
+        before = postgres.primary.ask("SELECT slot FROM dthreading_group")
+        assert does("put([bytes(500_000)] * 5)") is None
+        assert group.command("backup", tmp_path / "backup").returncode == 0
+        group.until(lambda: postgres.primary.ask(f"SELECT slot > {before} FROM dthreading_group"))
+    group.until(lambda: postgres.primary.ask("SELECT count(*) FROM dthreading_snapshot") == 3)
+    assert postgres.primary.ask("SELECT min(first) FROM dthreading_log") == before + 1
+    group.restart()
+    assert does("drain() == [bytes(500_000)] * 10") is True
+    postgres.primary.ask("DELETE FROM dthreading_snapshot WHERE part = 2")
+    assert "is damaged" in refusal(postgres.url, tmp_path)
+
+
+@pytest.mark.deep
+def test_a_copy_for_tests_is_a_group_of_its_own(postgres: Postgres, program: Start) -> None:
+    """With the items, and without the members and sessions of the one that lives on."""
+    postgres.primary.ask("CREATE DATABASE locks")
+    with Servers(f"{postgres.url} dbname=locks", 1) as first:
+        does = program(first)
+        assert does("[lock.acquire(), put([1])]") == [True, None]
+        first.stop()
+        postgres.primary.ask("CREATE DATABASE copy TEMPLATE locks")
+        first.start()
+        with psycopg.connect(f"{postgres.url} dbname=copy") as copy:
+            copy.execute("UPDATE dthreading_group SET secret = ''")
+        with Servers(f"{postgres.url} dbname=copy", 1) as second:
+            assert program(second)("[lock.acquire(), drain()]") == [True, [1]]
+            assert descends(*(group.leader().ask("status")["cluster"] for group in (second, first)))
+        assert does("[lock.release(), drain()]") == [None, [1]]
+
+
+@pytest.mark.deep
+def test_no_step_waits_for_ever(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those of a start are tried again at the next host; a restore ends with a sentence."""
+    said: list[str] = []
+    monkeypatch.setattr(tables, "SILENCE_S", 1)
+    monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
+    with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
+        url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
+        machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
+        with pytest.raises(FatalError, match="has not answered within 1 s"):
+            saved_states.restore(url, machine, "former", 0)
+        for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
+            swallower.word = word
+            said.clear()
+            assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
+            assert "waiting for the database: it has not answered within 1 s" in said
+
+
+@pytest.mark.deep
+def test_a_server_without_the_secret_of_the_group_is_refused(postgres: Postgres, tmp_path: Path) -> None:
+    """Also while no other runs. It can be changed as docs/security.md says, and replaced as the refusal says."""
+    with Servers(postgres.url, 1) as group:
+        assert "lacks the secret of the group" in refusal(postgres.url, tmp_path)
+        old, new = group.secret, bytes(range(32))
+        for secrets in ((old, new), (new, old), (new,)):
+            group.secret_file.write_text("".join(f"{secret.hex()}\n" for secret in secrets))
+            noted = f"SELECT secret = '{Key.of(secrets[0]).group}' FROM dthreading_group"
+            group.until(lambda: postgres.primary.ask(noted))
+        group.restart()
+    (tmp_path / "secret").write_text(old.hex())
+    postgres.primary.ask(refusal(postgres.url, tmp_path).split("`")[1])
+    with Servers(postgres.url, 1) as group:
+        assert group.leader()
+
+
+# --- commands
+
+
+@pytest.mark.deep
+def test_commands_and_metrics_say_what_is_true_here(postgres: Postgres, program: Start) -> None:
+    """Each is given the follower alone, which passes nothing on."""
+    with Servers(postgres.url, options=("--metrics", "127.0.0.1:0", "--election-ms", "3000")) as group:
+        leader, follower = group.leader(), group.follower()
+        assert "durable in the database postgres at" in follower.ready_line
+
+        def command(*words: object) -> subprocess.CompletedProcess[str]:
+            return group.command(*words, servers=follower.address)
+
+        status = command("status")
+        assert (status.returncode, status.stderr) == (0, "")
+        assert "whose commits wait for no standby" in status.stdout
+        listed = json.loads(command("members", "list", "--json").stdout)["members"]
+        assert {row["address"] for row in listed} == {leader.address, follower.address}
+        removing = command("members", "remove", "1")
+        assert removing.returncode == 2
+        assert "the servers that run" in removing.stderr
+
+        does = program(group, DTHREADING_SERVERS=follower.address)
+        assert does("lock.acquire()") is True
+        assert does(ADD) == 2
+        assert "no classes" in command("objects", "list").stdout
+        assert "lock" in command("locks").stdout
+
+        with urllib.request.urlopen(re.findall(r"http://\S+/metrics", leader.log())[0]) as page:
+            metrics = page.read().decode()
+        for line in ("members 2", "members_silent 0", "database_synchronous 0", "database_given_back_total 0"):
+            assert f"\ndthreading_{line}" in metrics
+        assert "dthreading_sync_seconds_count 0" not in metrics
+
+        assert command("members", "transfer-leader").returncode == 0
+        assert group.leader() is follower
+        assert does(ADD) == 4
+        group.stop(leader)
+        group.until(lambda: command("status").returncode == 0)
+        assert "start it with the same --database" in group.command("status").stderr
+        assert "WARNING" not in group.logs().upper()
+
+
+@pytest.mark.deep
+def test_a_group_moves_into_a_database_and_back(postgres: Postgres, program: Start, tmp_path: Path) -> None:
+    """At the same address, so its client goes on."""
+    backup = tmp_path / "backup"
+    with Cluster(1) as group:
+        (node,), does = group.nodes, program(group)
+        assert does("put([1])") is None
+        assert Servers.command(group, "backup", backup).returncode == 0
+        group.stop()
+        assert server("--restore", backup, "--database", postgres.url).returncode == 0
+        assert "holds a group already" in server("--restore", backup, "--database", postgres.url).stderr
+        group.terms.database = postgres.url
+        group.start()
+        assert does("jobs.qsize()") == 1
+        assert does("put([2])") is None
+
+        assert Servers.command(group, "backup", backup).returncode == 0
+        group.stop()
+        node.data, group.terms.database = tmp_path / "data", ""
+        assert server("--restore", backup, "--data-dir", node.data, "--listen", node.address).returncode == 0
+        group.start()
+        assert does("drain()") == [1, 2]
+
+
+@pytest.mark.deep
+def test_the_group_goes_on_to_the_newest_machine_version_once_all_servers_know_it(
+    postgres: Postgres, program: Start
+) -> None:
+    older = Limits(machine_version=MACHINE_VERSION - 1).to_settings()
+    saved_states.restore(postgres.url, Machine(Configuration("former", 1, (), older)), "former", 0)
+    upgraded = f"all members know machine version {MACHINE_VERSION}"
+    with postgres.primary.connect() as old:
+        old.execute("SET application_name = old")
+        old.execute(
+            f"INSERT INTO dthreading_server VALUES (1, 'old', 'old:1', {MACHINE_VERSION - 1}, pg_backend_pid())"
+        )
+        with Servers(postgres.url) as group:
+            does = program(group)
+            assert does("put(range(20))") is None
+            assert upgraded not in group.logs()
+            old.close()
+            group.until(lambda: upgraded in group.logs())
+            assert does(ADD) == 2
+
+
+@pytest.mark.deep
+def test_what_clients_are_told_under_fire_can_be_explained(postgres: Postgres, tmp_path: Path) -> None:
+    """But for an asynchronous failover, which a busy machine may meet with a change of leader."""
+    fire = DatabaseFire(postgres, tmp_path, ("kill-leader", "pause", "stop", "cut", "late", "restart"), seed=1)
+    judgement = fire.run(15)
+    assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
+    assert judgement.calls > 0

@@ -1,0 +1,347 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The table of faults in docs/postgres.md, row by row, against a real PostgreSQL."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.replicas.daemon.database.postgres import Postgres, Servers, Swallower, programs
+
+pytestmark = pytest.mark.deep
+
+Start = Callable[..., Any]
+
+RENEWED = "all sessions have ended"
+
+
+class Holder:
+    """A program that holds the lock and has put some items, before the fault."""
+
+    def __init__(self, program: Start, group: Servers, **environment: str) -> None:
+        self.does = program(group, **environment)
+        assert self.does("lock.acquire()") is True
+        self.fence = self.does("lock.fence")
+        self.items: list[int] = []
+        self.puts()
+
+    def puts(self) -> None:
+        new = range(len(self.items), len(self.items) + 5)
+        assert self.does(f"put({new})") is None
+        self.items += new
+
+    def has_lost_nothing(self) -> None:
+        self.puts()
+        assert self.does("drain()") == self.items
+        assert self.does("lock.release()") is None
+        self._gets_a_higher_fence()
+
+    def has_lost_its_session(self) -> None:
+        assert self.does("lock.release()") == "LockLost"
+        self._gets_a_higher_fence()
+
+    def _gets_a_higher_fence(self) -> None:
+        assert self.does("lock.acquire()") is True
+        assert self.does("lock.fence") > self.fence
+
+
+def waiting(postgres: Postgres, event: str) -> list[int]:
+    return postgres.primary.ask(f"SELECT array_agg(pid) FROM pg_stat_activity WHERE wait_event ~ '{event}'") or []
+
+
+@pytest.mark.parametrize("how", ["kill", "stop"])
+def test_the_leader_ends(group: Servers, program: Start, how: str) -> None:
+    """A client that was told of the leader alone goes on with the other one."""
+    leader = group.leader()
+    holder = Holder(program, group, DTHREADING_SERVERS=leader.address)
+    getattr(group, how)(leader)
+    holder.has_lost_nothing()
+
+
+def test_all_servers_end(group: Servers, program: Start) -> None:
+    holder = Holder(program, group)
+    group.kill()
+    group.start()
+    holder.has_lost_nothing()
+
+
+def test_the_leader_stands_still(hasty: Servers, program: Start) -> None:
+    """Another leads; he who wakes decides nothing from what he knew."""
+    leader = hasty.leader()
+    holder = Holder(program, hasty)
+    hasty.pause(leader)
+    other = program(hasty, DTHREADING_SERVERS=hasty.leader().address)
+    assert other("put([5])") is None
+    holder.items.append(5)
+    hasty.resume(leader)
+    assert holder.does("jobs.qsize()") == 6
+    holder.has_lost_nothing()
+
+
+def test_the_leader_is_cut_off(postgres: Postgres, hasty: Servers, program: Start) -> None:
+    """From the database, and not from its clients."""
+    with Swallower(postgres, None) as swallower:
+        hasty.stop()
+        hasty.terms.database = f"host={swallower.host} user=postgres"
+        former, other = hasty.nodes
+        former.start()
+        holder = Holder(program, hasty)
+        hasty.terms.database = postgres.url
+        other.start()
+        swallower.word = b""
+        hasty.until(lambda: other.ask("status")["role"] == "leader")
+        holder.has_lost_nothing()
+
+
+def test_the_database_freezes(postgres: Postgres, hasty: Servers, program: Start) -> None:
+    """Servers say so, also one that starts, and can be stopped meanwhile."""
+    holder = Holder(program, hasty)
+    leader, follower = hasty.leader(), hasty.follower()
+    with postgres.frozen():
+        assert leader.stop() == 0
+        leader.start(wait=False)
+        hasty.until(lambda: "has not answered" in follower.log() and "waiting for the database" in leader.log())
+    leader.wait_ready()
+    holder.has_lost_nothing()
+
+
+@pytest.mark.parametrize("word", [b"PREPARE", b"dthreading_read\0"], ids=["while it connects", "in a question"])
+def test_a_host_that_falls_silent_is_left_for_the_next_one(postgres: Postgres, program: Start, word: bytes) -> None:
+    with (
+        Swallower(postgres, word) as swallower,
+        Servers(f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60", 1) as group,
+    ):
+        Holder(program, group).has_lost_nothing()
+        assert "has not answered" in group.logs()
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGQUIT], ids=["in order", "by a crash"])
+def test_the_database_is_restarted(postgres: Postgres, group: Servers, program: Start, number: int) -> None:
+    holder = Holder(program, group)
+    postgres.primary.stop(number)
+    postgres.primary.start()
+    holder.has_lost_nothing()
+
+
+def test_the_database_is_away_for_longer_than_a_lease(postgres: Postgres, group: Servers, program: Start) -> None:
+    """The holder hears of its loss, `status` says why, a server that starts waits, and all goes on afterwards."""
+    holder = Holder(program, group, DTHREADING_LEASE="10")
+    late = group.follower()
+    postgres.primary.stop()
+    group.kill(late)
+    late.start(wait=False)
+    # Until the leader has noticed, it would answer a release early.
+    group.until(lambda: "cannot use the database" in group.command("status").stderr)
+    assert holder.does("lock.release()") == "LockLost"
+    group.until(lambda: "waiting for the database" in late.log())
+    postgres.primary.start()
+    late.wait_ready()
+    assert holder.does("lock.acquire()") is True
+    assert holder.does("drain()") == holder.items
+
+
+def test_a_connection_is_cut_before_its_commit(postgres: Postgres, group: Servers, program: Start) -> None:
+    holder = Holder(program, group)
+    with postgres.holding_appends():
+        holder.does.begin("put([5])")
+        group.until(lambda: postgres.cut("wait_event = 'relation'"))
+    assert holder.does.result() is None
+    holder.items.append(5)
+    holder.has_lost_nothing()
+
+
+@pytest.mark.parametrize("how", ["pg_cancel_backend", "pg_terminate_backend"])
+def test_a_commit_that_no_standby_has_is_no_answer(
+    postgres: Postgres, group: Servers, program: Start, how: str
+) -> None:
+    """PostgreSQL says that it is done, with a warning. Who believed that would lose the item with the primary."""
+    postgres.add_standby(synchronous=True)
+    holder = Holder(program, group)
+    postgres.standby.stop()
+    holder.does.begin("put([5])")
+    (backend,) = group.until(lambda: waiting(postgres, "SyncRep"))
+    postgres.primary.ask(f"SELECT {how}({backend})")
+    group.until(lambda: "the connection to the database is lost: canceling" in group.logs())
+    group.kill()
+    postgres.fail_over()
+    group.start()
+    assert holder.does.result() is None
+    holder.items.append(5)
+    holder.has_lost_nothing()
+
+
+def test_questions_that_hang_leave_no_backends_behind(postgres: Postgres, hasty: Servers) -> None:
+    """But for that of a leader who has died in one, which nobody takes for a sign of his life."""
+    postgres.add_standby(synchronous=True)
+    leader = hasty.leader()
+    postgres.standby.stop()
+    seen = set(hasty.until(lambda: waiting(postgres, "SyncRep")))
+    hasty.kill(leader)
+    hasty.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
+    hasty.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
+    hasty.until(lambda: "is a standby down" in hasty.logs())
+
+
+def test_a_synchronous_standby_takes_over_and_the_leader_dies(
+    postgres: Postgres, hasty: Servers, program: Start
+) -> None:
+    postgres.add_standby(synchronous=True)
+    holder = Holder(program, hasty)
+    hasty.kill()
+    postgres.fail_over()
+    hasty.start()
+    holder.has_lost_nothing()
+
+
+@pytest.mark.parametrize("what", ["standby", "backup", "backup of former servers"])
+def test_the_leader_gives_back_what_the_database_lacks(
+    postgres: Postgres, group: Servers, program: Start, what: str
+) -> None:
+    """And it is there for good: servers that never knew it find it."""
+    if what == "standby":
+        postgres.add_standby(synchronous=False)
+        postgres.standby.stop(signal.SIGINT)
+    elif what == "backup":
+        postgres.copy()
+    else:
+        postgres.copy("--write-recovery-conf")
+        group.restart()
+    holder = Holder(program, group)
+    postgres.fail_over()
+    holder.puts()
+    assert "has it back from this replica" in group.logs()
+    assert all(node.alive for node in group.nodes)
+    group.kill()
+    group.start()
+    holder.has_lost_nothing()
+
+
+def test_who_starts_after_an_old_backup_does_not_take_the_id_of_the_leader(
+    postgres: Postgres, group: Servers, program: Start
+) -> None:
+    postgres.copy("--write-recovery-conf")
+    group.stop()
+    leader, newcomer = group.nodes
+    leader.start()
+    holder = Holder(program, group)
+    replica = leader.ask("status")["replica"]
+    group.pause(leader)
+    postgres.fail_over()
+    is_past = f"SELECT now() > founded + interval '{replica} s' FROM dthreading_group"  # no restore is so fast
+    group.until(lambda: postgres.primary.ask(is_past))
+    known = postgres.primary.ask("SELECT max(id) FROM dthreading_server")
+    newcomer.start(wait=False)
+    group.until(lambda: postgres.primary.ask("SELECT max(id) FROM dthreading_server") > known)
+    assert postgres.primary.ask("SELECT max(id) FROM dthreading_server") > replica
+    group.resume(leader)
+    holder.has_lost_nothing()
+
+
+def test_a_dump_is_restored_under_connections_that_stay(postgres: Postgres, group: Servers, program: Start) -> None:
+    """The leader notes that these are other tables, or the next server would take them for a copy."""
+    place = ("-h", postgres.primary.data, "-U", "postgres", "-d", "postgres")
+    dump = subprocess.check_output([f"{programs()}/pg_dump", *place, "--format=custom"])
+    holder = Holder(program, group)
+    subprocess.run([f"{programs()}/pg_restore", *place, "--clean", "--single-transaction"], input=dump, check=True)
+    holder.puts()
+    assert postgres.primary.ask("SELECT system LIKE '%/' || tableoid FROM dthreading_group")
+    group.restart()
+    holder.has_lost_nothing()
+
+
+def test_an_asynchronous_standby_takes_over_and_the_leader_dies(
+    postgres: Postgres, hasty: Servers, program: Start
+) -> None:
+    """What the other server has read is kept, and all sessions end. Commits had waited for the standby at first."""
+    postgres.add_standby(synchronous=True)
+    postgres.add_standby(synchronous=False)
+    postgres.standby.stop(signal.SIGINT)
+    holder = Holder(program, hasty)
+    leader, slot = hasty.leader(), postgres.primary.ask("SELECT max(last) FROM dthreading_log")
+    hasty.until(lambda: all(node.ask("status")["applied"] >= slot for node in hasty.nodes))
+    hasty.pause(leader)
+    postgres.primary.stop()
+    hasty.kill(leader)
+    postgres.fail_over()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items
+
+
+@pytest.mark.parametrize("what", ["standby", "volume"])
+def test_the_database_goes_back_and_no_server_lives(
+    postgres: Postgres, hasty: Servers, program: Start, what: str
+) -> None:
+    """What came later is gone, and no fence comes again. Of a volume that was brought back somebody has to tell."""
+    holder = Holder(program, hasty)
+    if what == "standby":
+        postgres.add_standby(synchronous=False)
+        postgres.standby.stop(signal.SIGINT)
+    else:
+        postgres.copy()
+    holder.fence = holder.does("[lock.release(), lock.acquire(), lock.fence][-1]")
+    holder.puts()
+    hasty.kill()
+    postgres.fail_over()
+    if what == "volume":
+        postgres.primary.ask("UPDATE dthreading_group SET system = 'restored', leader = 0")
+    hasty.start()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items[:5]
+    assert RENEWED in hasty.logs()
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE dthreading_log SET chain = chain # 1",
+        "UPDATE dthreading_log SET entries = substr(entries, 1, 5)",
+        "DELETE FROM dthreading_log",
+    ],
+    ids=["chain", "truncated", "missing"],
+)
+def test_a_batch_is_damaged_and_no_server_lives(
+    postgres: Postgres, hasty: Servers, program: Start, damage: str
+) -> None:
+    """Each start ends with the same sentence, and what that says works."""
+    holder = Holder(program, hasty)
+    assert holder.does("jobs.qsize()") == 5
+    sound = postgres.primary.ask("SELECT max(last) FROM dthreading_log")
+    holder.puts()
+    hasty.kill()
+    postgres.primary.ask(f"{damage} WHERE first = {sound + 1}")
+    node = hasty.nodes[0]
+    for _ in range(2):
+        hasty.until(lambda: node.start(wait=False).wait() == 2)  # with 1 if a busy machine has cost it a connection
+        sentence = node.log().splitlines()[-1]
+        assert f"is damaged behind slot {sound}" in sentence
+    postgres.primary.ask(sentence.split("`")[1])
+    hasty.start()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items[:5]
+
+
+def test_a_primary_that_was_replaced_confirms_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
+    """Not even a read, which writes no row: it waits for the standby that has taken its place."""
+    postgres.add_standby(synchronous=True)
+    holder = Holder(program, group)
+    postgres.standby.promote()
+    postgres.primary.until(lambda: not postgres.primary.ask("SELECT count(*) FROM pg_stat_replication"))
+    holder.does.begin("jobs.qsize()")
+    group.until(lambda: waiting(postgres, "SyncRep"))
+    postgres.fail_over()
+    assert holder.does.result() == 5
+    holder.has_lost_nothing()
+
+
+def test_a_dump_holds_nobody_up(postgres: Postgres, group: Servers, program: Start) -> None:
+    """Neither appends, nor a server that starts, nor a snapshot."""
+    with postgres.dumping():
+        holder = Holder(program, group)
+        group.restart()
+        assert group.command("backup", group.directory / "backup").returncode == 0
+        group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
+        holder.has_lost_nothing()

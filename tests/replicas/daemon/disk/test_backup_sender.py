@@ -1,0 +1,290 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading backup` of a group that serves, and the new group that `dthreading-server --restore` makes of it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
+from dthreading.wire.auth.rights import OPERATOR, Rights
+from dthreading.wire.messages import Answer, Call, Query, Reply
+from replicas.daemon.disk.backup_sender import Backups
+from replicas.daemon.disk.new_group import FENCE_LEAP, FENCES_PER_S, fence_floor
+from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+from replicas.machine.core import Machine
+from replicas.replica.core import Replica
+from replicas.storage import MemoryStorage
+from tests.cluster import Cluster, Node
+from tests.command_runner import run
+from tests.raw_client import Raw
+from tests.system.programs import Programs
+
+CALL_SLOTS = 100
+"""Calls on their way at one time."""
+
+
+def backup(cluster: Cluster, file: Path) -> dict[str, object]:
+    done = run(["-m", "dthreading.commands", "backup", str(file), "--json"], cluster.client_environment())
+    assert done.returncode == 0, done.stderr
+    return dict(json.loads(done.stdout))
+
+
+def server(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return run(["-m", "replicas.cli", *arguments], {})
+
+
+def restored(cluster: Cluster, file: Path, node: Node, new: Path) -> None:
+    """The group has gone; what the backup has takes the place of one of its members, alone."""
+    cluster.kill()
+    done = server("--restore", str(file), "--data-dir", str(new), "--listen", node.address)
+    assert done.returncode == 0, done.stderr
+    cluster.nodes.remove(node)
+    cluster.nodes.insert(0, node)
+    node.data, cluster.terms.formed_with = new, ""
+    node.start()
+
+
+@pytest.fixture
+def three(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(3, directory=tmp_path / "cluster") as cluster:
+        yield cluster
+
+
+def puts(client: Raw, queues: list[int], number: int) -> None:
+    for queue in queues:
+        client.call(queue, "put", True, b"%d" % number, None)
+
+
+def test_a_backup_is_of_one_moment_while_others_go_on(three: Cluster, tmp_path: Path) -> None:
+    """Somebody puts each number into one queue, then into another. Whoever held something, waited, or had not got his
+    item yet is gone in the restored group, and what he had is back.
+    """
+    file, node, stopped = tmp_path / "backup", three.nodes[1], threading.Event()
+
+    def work() -> None:
+        with three.client() as client:
+            client.open()
+            queues = [client.attach("Queue", name, 0, False) for name in ("first", "second")]
+            for number in range(1_000_000):
+                if stopped.is_set():
+                    break
+                puts(client, queues, number)
+
+    with three.client() as client:
+        client.open(600_000)
+        fence = client.call(client.attach("Lock", "held"), "acquire", True, 1)
+        client.call(client.attach("Event", "set"), "set")
+        given = client.attach("Queue", "given", 0, False)
+        puts(client, [given], 7)
+        client.call(given, "get", True, call_slot=1)
+        worker = threading.Thread(target=work)
+        worker.start()
+        three.until(lambda: any(known["size"] > 10 for known in three.leader().ask("locks", "second")))
+        told = backup(three, file)
+        stopped.set()
+        worker.join()
+        nonce = client.nonce
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert file.stat().st_size == told["bytes"]
+    assert nonce not in file.read_bytes(), "whoever reads it must not be able to take a session over"
+
+    restored(three, file, node, tmp_path / "new")
+    with three.client(node) as client:
+        client.open(600_000)
+        first, second, given = (client.attach("Queue", name, 0, False) for name in ("first", "second", "given"))
+        sizes = [client.call(queue, "qsize") for queue in (first, second)]
+        assert 10 < sizes[1] <= sizes[0] <= sizes[1] + 1
+        for queue, size in zip((first, second), sizes, strict=True):
+            assert [client.call(queue, "get", True) for _ in range(size)] == [b"%d" % each for each in range(size)]
+        assert client.call(given, "get", True) == b"7"
+        assert client.call(client.attach("Event", "set"), "is_set") is True
+        again = client.call(client.attach("Lock", "held"), "acquire", False, 1)
+        assert again > fence + 1_000_000 * FENCES_PER_S
+
+
+def test_no_session_has_the_id_of_one_that_was_opened_after_the_backup(tmp_path: Path) -> None:
+    """Its program goes on with the new group, and knows by that id alone whether it still holds what it took."""
+    with Cluster(1, directory=tmp_path / "cluster") as cluster:
+        backup(cluster, tmp_path / "backup")
+        for _ in range(20):
+            with cluster.client() as former:
+                former.open()
+        restored(cluster, tmp_path / "backup", cluster.nodes[0], tmp_path / "new")
+        with cluster.client() as client:
+            client.open()
+            assert client.session > former.session
+
+
+@pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
+def test_each_object_comes_back(three: Cluster, tmp_path: Path, count: int) -> None:
+    """Compared one by one, with what a client is told of it."""
+    file, node = tmp_path / "backup", three.nodes[0]
+    with three.client(timeout_s=120) as client:
+        client.open(600_000)
+        each(client, count, "put", lambda number: (True, b"%d" % number, None))
+        began = time.monotonic()
+        backup(three, file)
+        saved = time.monotonic()
+    restored(three, file, node, tmp_path / "new")
+    print(f"{count} objects: saved in {saved - began:.1f} s, restored in {time.monotonic() - saved:.1f} s")
+    with three.client(node, timeout_s=120) as client:
+        client.open(600_000)
+        assert each(client, count, "get", lambda _: (True,)) == [b"%d" % number for number in range(count)]
+
+
+def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tuple[object, ...]]) -> list[object]:
+    """One call of each of so many queues; the answers."""
+    answers: list[object] = []
+    for start in range(0, count, CALL_SLOTS):
+        numbers = range(start, min(start + CALL_SLOTS, count))
+        calls = [
+            Call(
+                client.session,
+                number - start,
+                number + 1,
+                client.attach("Queue", f"queue {number}", 0, False),
+                operation,
+                arguments(number),
+                False,
+            )
+            for number in numbers
+        ]
+        client.say(*calls)
+        replies: dict[int, object] = {}
+        while not replies.keys() >= {call.number for call in calls}:
+            reply = client.expect(Reply)  # a replica may say one twice
+            replies[reply.number] = reply.value
+        answers += [replies[call.number] for call in calls]
+    return answers
+
+
+def test_what_pointed_at_the_old_group_points_at_the_new_one(three: Cluster, tmp_path: Path) -> None:
+    """Programs that hold, wait or rest, and proxies in pickles and in items. Members that come back end."""
+    holds = """
+        import pickle
+        lock = threading.Lock(name="lock")
+        queue.Queue(name="kept").put(("a job", lock))
+        lock.acquire()
+        say(pickle.dumps(lock).hex())
+        assert told() == "go"
+        queue.Queue(name="work").put("more")
+        try:
+            lock.release()
+        except threading.LockLost:
+            say("lost")
+        with lock:
+            say("again")
+    """
+    rests = """
+        import pickle
+        say(threading.Lock(name="lock").locked())
+        say(pickle.loads(bytes.fromhex(told())).name)
+    """
+    comes = """
+        import pickle
+        for lock in pickle.loads(bytes.fromhex(told())), queue.Queue(name="kept").get()[1]:
+            with lock:
+                assert threading.Lock(name="lock").locked()
+        say(pickle.dumps(lock).hex())
+    """
+    file, (node, other, _) = tmp_path / "backup", three.nodes
+    with Programs(three.client_environment(DTHREADING_LEASE="20"), tmp_path) as programs:
+        holder = programs(holds, script="holds")
+        pickled = holder.hears()
+        resting = programs(rests, script="rests")
+        waiter = programs("say(queue.Queue(name='work').get())", script="waits")
+        resting.hears("True")
+        three.until(lambda: any(known["waiters"] for known in three.leader().ask("locks", "work")))
+        backup(three, file)
+        restored(three, file, node, tmp_path / "new")
+        holder.tell()
+        holder.ends(says=("lost", "again"), complains="was restored as")
+        waiter.ends(says=("more",), complains="was restored as")
+        late = programs(comes, script="comes")
+        late.tell(pickled)
+        resting.tell(late.hears())
+        resting.ends(says=("lock",), complains=None)
+    other.options = ("--cluster", three.servers)
+    other.start(wait=False)
+    assert other.wait() == 6, other.log_text()
+    assert "goes on with what a replica or a backup of it held" in other.log_text()
+
+
+def test_a_file_that_is_none_gets_one_sentence(tmp_path: Path) -> None:
+    file, new = tmp_path / "file", tmp_path / "new"
+    whole = b"".join(sealed([Machine().dump()], "group", 1_800_000_000))
+    file.write_bytes(whole)
+    assert Backup.open(file).group == "group"
+    for text, why in (
+        (whole[:-1], "is damaged or cut short"),
+        (whole[:40], "is damaged or cut short"),
+        (whole[:60] + b"?" + whole[61:], "is damaged or cut short"),
+        (b"a letter", "is no backup; `dthreading backup FILE` makes one"),
+        (b"", "is no backup; "),
+        (b"dthreading backup 2\n" + whole[20:], "is no backup that this version can read: it was made by a newer one"),
+        (b"".join(sealed([b"\0\0\0\2\x91\x63"], "group", 1)), "holds no state of a group"),
+    ):
+        file.write_bytes(text)
+        done = server("--restore", str(file), "--data-dir", str(new))
+        assert done.returncode == 2
+        assert f"{file} {why}" in done.stderr
+        assert len(done.stderr.splitlines()) == 1
+        assert not new.exists()
+
+
+def test_who_may_not_use_all_namespaces_gets_no_backup() -> None:
+    """It has what is in the queues of all."""
+    said: list[object] = []
+    backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
+    query = Query(1, "backup.begin", ())
+    backups.asked(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
+    assert said == [Answer(1, "the grant 7c1e is not for all namespaces")]
+    with pytest.raises(ProtocolError):
+        backups.asked(1, query._replace(question="backup.next"), cast("Replica", None), Rights())
+
+
+def test_a_replica_that_has_applied_nothing_has_no_backup() -> None:
+    """A snapshot of no slot would pass for one that its disk has lost, and end the replica."""
+    said: list[object] = []
+    backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
+    new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
+    backups.asked(1, Query(1, "backup.begin", ()), new, Rights())
+    assert said == [Answer(1, "nothing of the group's state has reached it yet")]
+
+
+def test_a_checksum_does_not_ask_how_the_parts_are_cut() -> None:
+    whole = b"".join(sealed([b"state" * 100], "group", 1))
+    for step in 1, 7, 31, 32, 33, 1000:
+        checker = BackupChecker()
+        for start in range(0, len(whole), step):
+            checker.update(whole[start : start + step])
+        assert checker.is_whole
+        checker.update(b"x")
+        assert not checker.is_whole
+
+
+def test_a_file_is_sent_in_few_parts() -> None:
+    """A state comes record by record, of which there may be millions, and some are as long as a frame."""
+    for records in [b"record"] * 500_000, [bytes(3 * PART_BYTES + 1)]:
+        *parts, last = sealed(records, "group", 1)
+        assert [len(part) for part in parts] == [PART_BYTES] * (sum(map(len, records)) // PART_BYTES)
+        assert len(last) < PART_BYTES + CHECKSUM_BYTES
+
+
+def test_fences_of_two_groups_made_of_one_backup_do_not_meet() -> None:
+    """The first one has given as many as it could until the second was made."""
+    made_s = 1_800_000_000
+    first = fence_floor(5, made_s)
+    assert fence_floor(5, made_s + 60) >= first + 60 * FENCES_PER_S
+    assert fence_floor(first, 0) == first + FENCE_LEAP, "a clock that is behind takes none back"
+    assert fence_floor(5, 50 * made_s) < 2**53

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where the embedded group looks for what programs of version 0.1.0 have named."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dthreading._system.modules.module_names import of_run
+from dthreading.wire.messages import Attach, Lifetime
+from replicas.daemon.embedded.legacy_names import LegacyNames
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import Bench
+
+
+class Group:
+    """A machine that has a queue of one name in some namespaces."""
+
+    def __init__(self, *namespaces: str) -> None:
+        self.client = Bench().open()
+        for namespace in namespaces:
+            self.leave(namespace)
+        self.former = LegacyNames(self.client.bench.machine.registry)
+
+    def leave(self, namespace: str, kind: str = "Queue", arguments: Any = (0, False)) -> None:
+        self.client.attach(kind, "q", *arguments, namespace=namespace)
+
+    def home(self, project: str | Path, lifetime: Lifetime = Lifetime.NAMED) -> str | None:
+        return self.former.former_namespace(self.wanted(project, lifetime))
+
+    def wanted(self, project: str | Path, lifetime: Lifetime = Lifetime.NAMED) -> Attach:
+        return Attach(1, 9, str(project), "q", "Queue", (0, False), lifetime, True)
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Path:
+    """A project with two scripts, one of them below, and another project in it."""
+    for file in "pyproject.toml", "fill.py", "tools/count.py", "other/setup.py", "other/fill.py", "env/bin/serve":
+        (tmp_path / "shop" / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "shop" / file).touch()
+    return tmp_path / "shop"
+
+
+def test_the_script_of_a_project_is_found(shop: Path) -> None:
+    """Also one that is gone; and what was typed in there."""
+    for left in "fill.py", "tools/count.py", "env/bin/serve", "gone/long/ago.py", "-", "-c":
+        group = Group(f"{shop}/{left}")
+        assert group.home(shop) == f"{shop}/{left}"
+        assert group.home(shop.parent) is group.home(shop / "other") is None
+        assert group.home(shop, Lifetime.AUTOMATIC) is group.home(shop, Lifetime.PRIVATE) is None
+        assert group.home(of_run(str(shop), "1")) is None, "a test run begins anew"
+
+
+def test_a_project_is_no_script(shop: Path) -> None:
+    """Nor is a word that somebody has chosen, or a Condition, which keeps nothing."""
+    group = Group(str(shop / "other"), "fill", "")
+    assert group.home(shop) is None
+    group.leave(str(shop / "fill.py"), "Condition", (str(shop / "fill.py"), "q.lock", "RLock"))
+    group.former = LegacyNames(group.client.bench.machine.registry)
+    assert group.home(shop) is None
+
+
+def test_what_is_there_is_not_looked_for(shop: Path) -> None:
+    assert Group(str(shop / "fill.py"), str(shop)).home(shop) is None
+
+
+def test_of_two_neither_is_taken(shop: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """One warning names both, and how to reach them."""
+    group = Group(str(shop / "fill.py"), str(shop / "tools" / "count.py"))
+    with caplog.at_level(logging.WARNING, "dthreading.server"):
+        assert group.home(shop) is group.home(shop) is None
+    (said,) = caplog.messages
+    assert f"{shop}/fill.py and {shop}/tools/count.py" in said
+    assert "DTHREADING_NAMESPACE" in said
+
+
+def test_what_was_made_since_stays(shop: Path) -> None:
+    """A program may have chosen its own path for a namespace, and shares with nobody then."""
+    group = Group()
+    bench = group.client.bench
+    bench.do(log_commands.Inherit(bench.machine.registry.made))
+    group.leave(str(shop / "fill.py"))
+    bench.do(log_commands.Inherit(bench.machine.registry.made))
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert LegacyNames(bench.machine.registry).former_namespace(group.wanted(shop)) is None
+
+
+def test_a_launchers_is_whose_it_may_be(shop: Path, tmp_path: Path) -> None:
+    """The project's that has it, or that of the first who asks. What tests have left is nobody's."""
+    assert Group("/usr/bin/gunicorn").home(shop) == "/usr/bin/gunicorn"
+    assert Group("/usr/bin/gunicorn", str(shop / "fill.py")).home(shop) == str(shop / "fill.py")
+    assert Group("/usr/bin/gunicorn", "/usr/bin/uwsgi").home(shop) is None
+    assert Group("/usr/lib/python3/dist-packages/pytest/__main__.py").home(shop) is None
+    assert Group(str(shop / "env/bin/serve")).home(tmp_path) is None
+
+
+def test_a_pickle_leads_where_its_name_does(shop: Path) -> None:
+    """What is there and moves, or was at rest: to the project. What stays, and what is no script's, is left alone."""
+    fill, count = str(shop / "fill.py"), str(shop / "tools" / "count.py")
+
+    def leads(group: Group, script: str) -> str:
+        return group.former.namespace_of_pickled(script, "q", "Queue", "/the/readers")
+
+    assert leads(Group(), fill) == leads(Group(fill), fill) == leads(Group(fill), count) == str(shop)
+    both = Group(fill, count)
+    assert (leads(both, fill), leads(both, count)) == (fill, count)
+    assert leads(Group(), "/usr/bin/gunicorn") == "/the/readers"
+    assert leads(Group(), str(shop)) == str(shop)
+    assert leads(Group(), "chosen") == "chosen"
+    moved = Group(fill)
+    moved.client.bench.do(log_commands.Move(fill, "q", "/elsewhere"))
+    assert leads(moved, fill) == "/elsewhere"

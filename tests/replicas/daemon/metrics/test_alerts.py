@@ -1,0 +1,278 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What goes wrong in a group is found by the alerts that we ship, from its metrics alone."""
+
+from __future__ import annotations
+
+import re
+import signal
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from dthreading.commands.lookup import signature
+from dthreading.testing import slow_disk
+from dthreading.wire.messages import Call, Keepalive, Reply, Status, Wait, Waits
+from replicas.daemon.metrics.table import METRICS, PREFIX
+from replicas.storage.disk import LOCK_NAME
+from tests.cluster import ROOT, Cluster, Node
+from tests.command_runner import run
+from tests.raw_client import Raw
+from tests.replicas.daemon.metrics.promql import Looks, Vector, scrape
+
+RULES = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"][0]["rules"]
+ALERTS = {rule["alert"]: rule["expr"] for rule in RULES if not rule["alert"].endswith("Away")}
+"""But those that go by what is not there, which takes a Prometheus: see tests/system/deploy."""
+WAIT_S = 60.0
+LONG_MS = 600_000
+"""A lease that outlives the test."""
+SLOW_S = 0.3
+SHORT_MS = 6000
+"""One that does not, half of which is long enough to be seen on a busy machine."""
+
+
+class Watched:
+    """A group, and who looks at its metrics and at nothing else."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.seen: dict[str, Vector] = {}
+        """All samples there have ever been."""
+
+    def slow_down(self, seconds: float) -> None:
+        """Each write to any disk takes so much longer."""
+        for node in self.cluster.nodes:
+            slow_disk.set_delay(node.data, seconds)
+
+    def urls(self) -> list[str]:
+        nodes = [node for node in self.cluster.nodes if node.running and not stopped(node)]
+        return [re.findall(r"metrics at (\S+)/metrics", node.log_text())[-1] for node in nodes]
+
+    def look(self) -> dict[str, Vector]:
+        found = scrape(*self.urls())
+        for name, samples in found.items():
+            self.seen.setdefault(name, {}).update(samples)
+        return found
+
+    def until(
+        self, alert: str, before: dict[str, Vector], limit: float | None = None, act: Callable[[], Any] = int
+    ) -> None:
+        """Act and look until it fires. `limit`: in place of the alert's own, where that takes minutes to reach."""
+        query = ALERTS[alert] if limit is None else re.sub(r"(>) [\d.]+$", rf"\1 {limit}", ALERTS[alert])
+        deadline = time.monotonic() + WAIT_S
+        while time.monotonic() < deadline:
+            act()
+            if Looks(before, self.look()).ask(query):
+                return
+            time.sleep(0.1)  # a replica says the same for a second
+        raise TimeoutError(f"{alert}: {query}\n{self.look()}")
+
+
+def stopped(node: Node) -> bool:
+    assert node.process is not None
+    return Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+
+@pytest.fixture
+def group() -> Iterator[Watched]:
+    cluster = Cluster(3, options=("--metrics", "127.0.0.1:0", "--metrics-names", "--queued-mb-max", "1"))
+    for node in cluster.nodes:
+        node.program = slow_disk.__name__
+    with cluster:
+        yield Watched(cluster)
+
+
+def session(group: Watched, ttl_ms: int = LONG_MS) -> Raw:
+    raw = group.cluster.client()
+    raw.open(ttl_ms)
+    return raw
+
+
+def turn(raw: Raw, handle: int) -> None:
+    """A lock is taken and given back."""
+    raw.call(handle, "acquire", True, 1)
+    raw.call(handle, "release", None)
+
+
+def nothing_is_found_where_nothing_is_wrong(group: Watched) -> None:
+    """Of what does not depend on how busy this machine is."""
+    before = group.look()
+    with session(group) as raw:
+        turn(raw, raw.attach("Lock", "quiet"))
+        looks = Looks(before, group.look())
+    timed = {"DthreadingSlowDisk", "DthreadingSlowCommands", "DthreadingStuckCommands", "DthreadingElections"}
+    assert [name for name, query in ALERTS.items() if name not in timed and looks.ask(query)] == []
+
+
+def a_lock_with_a_long_line_that_stands_still(group: Watched) -> None:
+    before = group.look()
+    with session(group) as raw:
+        handle = raw.attach("Lock", "crowded")
+        raw.call(handle, "acquire", True, 1)
+        raw.say(
+            *(
+                Call(raw.session, call_slot, 1, handle, "acquire", (True, call_slot), False)
+                for call_slot in range(1, 110)
+            )
+        )
+        group.until("DthreadingLongLine", before)
+        group.until("DthreadingStuckLock", before, 0.5)
+        named = {dict(labels)["name"]: value for labels, value in group.look()["dthreading_object_line"].items()}
+        assert named["crowded"] == 109
+        raw.call(handle, "release", None)
+
+
+def a_thread_that_waits_for_itself(group: Watched) -> None:
+    before = group.look()
+    with session(group) as raw:
+        handle = raw.attach("Lock", "twice")
+        raw.call(handle, "acquire", True, 1)
+        raw.say(Call(raw.session, 1, 1, handle, "acquire", (True, 1), False))
+        waits = Waits(raw.session, (Wait(1, 1, 1, False, False, ("mill.py:7",)),), ())
+        group.until("DthreadingDeadlock", before, act=lambda: raw.say(waits))
+        assert any(group.seen[f"{PREFIX}deadlocks_total"].values())
+        raw.call(handle, "release", None)
+
+
+def a_limit_that_was_reached(group: Watched) -> None:
+    before = group.look()
+    with session(group) as raw:
+        raw.say(Keepalive(raw.session, 1))  # what comes before may have been said on a former connection
+        handle = raw.attach("Queue", "full", 0, False)
+
+        def put() -> None:
+            raw.number += 1
+            raw.say(Call(raw.session, 0, raw.number, handle, "put", (False, bytes(300_000)), False))
+            while (reply := raw.expect(Reply)).number != raw.number:
+                pass
+            assert reply.status == Status.OK or reply.value[0] == "limit"
+
+        group.until("DthreadingLimitReached", before, act=put)
+
+
+def a_program_that_falls_silent(group: Watched) -> None:
+    before = group.look()
+    with session(group, SHORT_MS):
+        group.until("DthreadingSessionsInJeopardy", before)
+        group.until("DthreadingSessionsExpired", before)
+
+
+def a_disk_that_gets_slower(group: Watched) -> None:
+    with session(group) as raw:
+        handle = raw.attach("Lock", "written")
+        turn(raw, handle)
+        before = group.look()
+        group.slow_down(SLOW_S)
+        try:
+            group.until("DthreadingSlowDisk", before, act=lambda: turn(raw, handle))
+            group.until("DthreadingSlowCommands", before, act=lambda: turn(raw, handle))
+        finally:
+            group.slow_down(0)
+
+
+def replicas_that_fall_behind_and_a_majority_that_is_lost(group: Watched) -> None:
+    """First one member stands still, then the other one, and the leader cannot decide anything alone."""
+    cluster = group.cluster
+    leader = cluster.leader()
+    one, two = (node for node in cluster.nodes if node is not leader)
+    with session(group) as raw:
+        handle = raw.attach("Lock", "stuck")
+        before = group.look()
+        one.signal(signal.SIGSTOP)
+        try:
+            group.until("DthreadingFollowerBehind", before, 20, act=lambda: turn(raw, handle))
+            group.until("DthreadingMemberSilent", before)
+            two.signal(signal.SIGSTOP)
+            while not stopped(two):
+                pass
+
+            def call() -> None:
+                """The stopwatch may still rest from the last command, so there are some more."""
+                raw.number += 1
+                raw.say(Call(raw.session, raw.number, 1, handle, "acquire", (False, 1), False))
+
+            group.until("DthreadingStuckCommands", before, 0.5, act=call)
+            group.until("DthreadingNoLeader", before)
+        finally:
+            one.signal(signal.SIGCONT)
+            two.signal(signal.SIGCONT)
+    cluster.leader()
+
+
+def an_operator_who_uses_force(group: Watched) -> None:
+    """Each replica's log says who it was."""
+    before, cluster = group.look(), group.cluster
+    with session(group) as raw:
+        raw.call(raw.attach("Lock", "doomed"), "acquire", True, 1)
+        done = run(["-m", "dthreading.commands", "delete", "--force", "doomed"], cluster.client_environment())
+        assert done.returncode == 0, done.stderr
+    group.until("DthreadingForced", before)
+    line = f"'doomed' of 'test' was deleted by force: {signature()}, with the group's secret"
+    cluster.until(lambda: all(line in node.log_text() for node in cluster.nodes))
+    assert line in run(["-m", "dthreading.commands", "status"], cluster.client_environment()).stderr
+
+
+def a_restart_that_is_no_news(group: Watched) -> None:
+    """The log is read again, with all that has happened so far. A counter that showed it would seem to have risen."""
+    node = group.cluster.nodes[0]
+    group.cluster.until(lambda: all(scrape(group.urls()[0])[f"{PREFIX}forced_total"].values()))
+    before = scrape(group.urls()[0])
+    node.stop()
+    node.start()
+    group.cluster.until(lambda: f"{PREFIX}entries_total" in scrape(group.urls()[0]))
+    after = scrape(group.urls()[0])
+    for name in ("sessions_expired", "forced", "entries", "elections"):
+        ((was,), (now,)) = (found[f"{PREFIX}{name}_total"].values() for found in (before, after))
+        assert was > 0
+        assert now >= was if name in {"entries", "elections"} else now == 0, name
+    assert node.log_text().count("by force") == 1
+
+
+def a_directory_that_is_taken_away(group: Watched) -> None:
+    """Only what it is known by: the replica is needed yet."""
+    before, node = group.look(), group.cluster.nodes[0]
+    away = (node.data / LOCK_NAME).rename(node.data.with_name("away"))
+    group.until("DthreadingDirectoryGone", before)
+    group.cluster.until(lambda: "runs without its data directory" in node.log_text())
+    away.rename(node.data / LOCK_NAME)
+    group.cluster.until(lambda: "is in order again" in node.log_text())
+
+
+def elections(group: Watched) -> None:
+    before = group.look()
+    leader = group.cluster.leader()
+    leader.kill()
+    group.until("DthreadingElections", before, 0)
+    leader.start()
+
+
+STORIES = (
+    nothing_is_found_where_nothing_is_wrong,
+    a_lock_with_a_long_line_that_stands_still,
+    a_thread_that_waits_for_itself,
+    a_limit_that_was_reached,
+    a_program_that_falls_silent,
+    a_disk_that_gets_slower,
+    replicas_that_fall_behind_and_a_majority_that_is_lost,
+    an_operator_who_uses_force,
+    a_restart_that_is_no_news,
+    a_directory_that_is_taken_away,
+    elections,
+)
+
+
+def test_what_goes_wrong_is_found_from_the_metrics_alone(group: Watched) -> None:
+    """And each metric is served with its own labels, but for those that take certificates, or a database."""
+    for story in STORIES:
+        story(group)
+    missing = []
+    for metric in METRICS:
+        names = [PREFIX + metric.name + end for end in ("", "_total", "_count")]
+        labels = {frozenset(name for name, _ in series) for name in names for series in group.seen.get(name, ())}
+        if labels != {frozenset({*metric.labels, "instance"})}:
+            missing.append((metric.name, labels))
+    others = [name for name, _ in missing if not name.startswith("database_")]
+    assert others == ["certificate_ends_timestamp_seconds"], missing

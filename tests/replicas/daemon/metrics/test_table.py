@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page of the metrics, the dashboard and the alerts speak of what is served."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import yaml
+
+from dthreading.wire.admin import problems
+from replicas.daemon.metrics.table import METRICS, PREFIX, Kind
+from tests.cluster import ROOT
+from tests.project.test_documents import code, rows
+from tests.replicas.daemon.metrics.promql import selectors
+
+ENDS = {Kind.GAUGE: ("",), Kind.COUNTER: ("_total",), Kind.HISTOGRAM: ("_bucket", "_sum", "_count")}
+SERVED = {PREFIX + metric.name + end: set(metric.labels) for metric in METRICS for end in ENDS[metric.kind]}
+OF_ANY_PROCESS = {"process_cpu_seconds_total": set[str](), "up": set[str]()}
+SCRAPED = {"instance", "job"}
+"""What Prometheus adds to each series."""
+
+
+def test_the_page_has_each_metric() -> None:
+    meant = []
+    for metric in METRICS:
+        name = metric.name + ("_total" if metric.kind is Kind.COUNTER else "")
+        labels = "{" + ",".join(metric.labels) + "}" if metric.labels else ""
+        meant.append([code(name + labels), metric.kind.value, metric.help])
+    assert rows("metrics.md", "What is served") == meant
+
+
+def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
+    (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
+    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.Kind} <= {
+        rule["expr"] for rule in group["rules"]
+    }
+    assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in problems.Kind]
+
+
+def test_queries_ask_for_what_is_served() -> None:
+    """Each name, and each label of it, of the dashboard's panels and of the alerts."""
+    board = json.loads((ROOT / "deploy" / "dashboard.json").read_text())
+    queries = [target["expr"] for panel in board["panels"] for target in panel["targets"]]
+    groups = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
+    queries += [rule["expr"] for group in groups for rule in group["rules"]]
+    assert len(queries) > 40
+    for query in queries:
+        for name, labels in selectors(re.sub(r"\$__\w+", "5m", query)):
+            known = (SERVED | OF_ANY_PROCESS)[name] | SCRAPED | ({"le"} if name.endswith("_bucket") else set())
+            assert labels <= known, query
+    for panel in board["panels"]:
+        for target in panel["targets"]:
+            named = set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]))
+            (name, _), *_ = selectors(re.sub(r"\$__\w+", "5m", target["expr"]))
+            assert named <= (SERVED | OF_ANY_PROCESS)[name] | SCRAPED, target

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page in Chromium, as people meet it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+
+import pytest
+from selenium import webdriver
+from selenium.webdriver.common.keys import Keys
+
+from replicas.daemon.page.overview import LISTED_MAX
+from tests.cluster import Cluster
+from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, two_cross
+from tests.system.programs import Programs, until
+
+FLAGS = (
+    "headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking",
+    "disable-component-update", "disable-sync", "disable-dev-shm-usage",
+)  # fmt: skip
+
+DESK, PHONE = (1280, 720), (360, 740)
+
+CONTRAST = """
+    const brightness = (colour) => {
+        const [r, g, b] = colour.match(/[\\d.]+/g).map((part) => ((part / 255 + 0.055) / 1.055) ** 2.4);
+        return 0.2126 * r + 0.7152 * g + 0.0722 * b + 0.05;
+    };
+    const ground = (element) => {
+        const colour = getComputedStyle(element).backgroundColor;
+        return colour.startsWith("rgba") ? ground(element.parentElement) : brightness(colour);
+    };
+    const ratios = [...document.querySelectorAll("body *")].filter((one) => one.innerText).map((one) => {
+        const ratio = brightness(getComputedStyle(one).color) / ground(one);
+        return Math.max(ratio, 1 / ratio);
+    });
+    return [ground(document.body), Math.min(...ratios)];
+"""
+
+
+class Browser(webdriver.Chrome):
+    def texts(self, selector: str) -> list[str]:
+        """In one step, since the page changes."""
+        return self.execute_script(
+            "return [...document.querySelectorAll(arguments[0])].map(e => e.innerText)", selector
+        )
+
+    def shows(self, selector: str, words: str) -> None:
+        until(lambda: any(words in text for text in self.texts(selector)))
+
+    def press(self, *keys: str) -> None:
+        webdriver.ActionChains(self).send_keys(*keys).perform()
+
+    def be(self, size: tuple[int, int], scheme: str = "light") -> None:
+        screen = {"width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": False}
+        self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
+        media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
+        self.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
+
+    def is_in_sight(self, selector: str) -> bool:
+        """Without scrolling; and nothing can be scrolled sideways."""
+        script = """const box = document.querySelector(arguments[0])?.getBoundingClientRect();
+            return box?.bottom <= innerHeight && box.right <= innerWidth && document.body.scrollWidth <= innerWidth"""
+        return self.execute_script(script, selector)
+
+
+@pytest.fixture(scope="module")
+def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    program, driver = shutil.which("chromium"), shutil.which("chromedriver")
+    if program is None or driver is None:
+        pytest.skip("chromium and chromedriver are not installed")
+    options = webdriver.ChromeOptions()
+    options.binary_location = program
+    for flag in (*FLAGS, f"user-data-dir={tmp_path_factory.mktemp('profile')}"):
+        options.add_argument(f"--{flag}")
+    if os.geteuid() == 0:
+        options.add_argument("--no-sandbox")  # it does not start otherwise
+    with Browser(options, webdriver.ChromeService(driver)) as started:
+        yield started
+
+
+@pytest.fixture
+def browser(chromium: Browser, group: Cluster) -> Iterator[Browser]:
+    """At the group's page. No test ends with an error of a script, or a breach of the page's policy."""
+    chromium.be(DESK)
+    chromium.get(address(group.client_environment()))
+    chromium.shows("#pause", "Live")
+    yield chromium
+    chromium.get("about:blank")
+    assert [entry for entry in chromium.get_log("browser") if entry["source"] != "network"] == []
+
+
+def test_the_line_that_keeps_forty_waiting_is_on_the_first_screen(
+    browser: Browser, group: Cluster, programs: Programs
+) -> None:
+    """Without a click or a reload; on a desk and on a phone, light and dark, in a contrast that all can read."""
+    browser.shows("#urgent", "All is well")
+    line = forty_wait(group, programs)
+    browser.shows(".card .count", "40")
+    browser.shows(".card .root .line", line)
+    browser.shows(".card .root .program", "report.py")
+    browser.shows("#members", "west")
+    for size in (DESK, PHONE):
+        for scheme in ("light", "dark"):
+            browser.be(size, scheme)
+            until(lambda: browser.is_in_sight(".root .line"))
+            ground, contrast = browser.execute_script(CONTRAST)
+            assert (ground < 0.5) == (scheme == "dark")
+            assert contrast >= 4.5
+
+
+def test_a_deadlock_comes_first(browser: Browser, programs: Programs) -> None:
+    line = two_cross(programs)
+    until(lambda: [line in text for text in browser.texts("#urgent > .card.bad:first-child .line")] == [True, True])
+    browser.shows("#objects .tag", "deadlock")
+    assert browser.title.startswith("Deadlock")
+    for scheme in ("light", "dark"):
+        browser.be(DESK, scheme)
+        assert browser.execute_script(CONTRAST)[1] >= 4.5
+
+
+def test_one_of_ten_thousand_is_found_with_the_keyboard(browser: Browser, group: Cluster) -> None:
+    with holding(group, *(f"order-{number:05}" for number in range(10_000)), label="hoarder"):
+        browser.shows("#totals", "10,000 objects")
+        until(lambda: len(browser.texts("button.row")) == LISTED_MAX)
+        browser.press("/", "r-09876")
+        until(lambda: browser.texts("button.row .name") == ["order-09876"])
+        browser.press(Keys.TAB, Keys.TAB, Keys.ENTER)
+        browser.shows(".details", "hoarder")
+        assert "order-09876" in browser.execute_script("return document.activeElement.innerText")
+        browser.press("/", "x")
+        browser.shows("#objects", "No object\N{RIGHT SINGLE QUOTATION MARK}s name contains")
+
+
+def test_what_programs_say_stays_text(browser: Browser, group: Cluster) -> None:
+    markup = "<img src=x onerror=alert(1)>\"'`</li>&amp;"
+    with holding(group, markup, "a\u202eb\x1b", "w" * 1000, namespace=f"<i>{markup}", label=f"<u>{markup}"):
+        until(lambda: markup in browser.texts(".name"))
+        browser.shows(".name", "a\\u{202e}b\\u{1b}")
+        browser.shows(".program", f"<u>{markup}")
+        browser.press("/", "www")
+        until(lambda: len(browser.texts("button.row")) == 1)
+        browser.press(Keys.TAB, Keys.TAB, Keys.ENTER)
+        browser.shows(".details", markup)
+        assert browser.texts("main img, main u") == []
+        browser.be(PHONE)
+        assert browser.is_in_sight("#search")
+
+
+def test_a_long_address_does_not_stretch_the_role_beside_it(browser: Browser) -> None:
+    """Such as the socket of the group that nobody has configured."""
+    script = """const height = () => document.querySelector("#members .tag").offsetHeight, before = height();
+        document.querySelectorAll("#members bdi").forEach((address) => address.append("/folder".repeat(20)));
+        return height() - before"""
+    assert browser.execute_script(script) == 0
+
+
+def test_the_key_leaves_the_address_and_nothing_is_shown_without_one(browser: Browser, group: Cluster) -> None:
+    assert "#" not in browser.current_url
+    browser.refresh()
+    browser.shows("#pause", "Live")
+    browser.execute_script("sessionStorage.clear()")
+    browser.refresh()
+    browser.shows("#trouble", "dthreading page")
+    page = group.leader().ask("page")
+    browser.get(f"{page['url']}#ticket={page['ticket']}")
+    browser.shows("#members", "leader")
+
+
+def test_what_is_shown_of_a_replica_that_has_gone_is_called_old(browser: Browser) -> None:
+    with Cluster(1, memory=True) as alone:
+        browser.get(address(alone.client_environment()))
+        browser.shows("#members", alone.servers)
+    browser.shows("#trouble", "The replica does not answer. This is how it was at")

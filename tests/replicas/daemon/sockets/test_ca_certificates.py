@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A group whose operator has certificates of his own: who shows which may do what, and what is wrong with a file."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dthreading.errors import NotAuthenticated
+from dthreading.wire.auth.rights import Rights
+from replicas.daemon.sockets.ca_certificates import NamesFile
+from tests.cluster import ROOT, Cluster
+from tests.replicas.daemon.certificate_authority import Authority
+
+NAMES = """
+# who may do what
+name=replica role=peer
+name=orders-* role=client namespace=orders*
+name=ada role=operator
+"""
+
+LOCK = """
+import dthreading
+try:
+    with dthreading.Lock(name="x"):
+        print("locked")
+except dthreading.DThreadingError as error:
+    print(type(error).__name__, error)
+"""
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("authority"))
+
+
+@pytest.fixture(scope="module")
+def three(authority: Authority) -> Iterator[Cluster]:
+    """Three replicas that know no secret. (Their tests' own questions need one: so they have that as well.)"""
+    names = authority.folder / "names"
+    names.write_text(NAMES)
+    options = ("--tls-cert", str(authority.issue("replica", "127.0.0.1")), "--tls-ca", str(authority.file))
+    with Cluster(3, memory=True, options=(*options, "--tls-names", str(names))) as cluster:
+        yield cluster
+
+
+def environment(cluster: Cluster, authority: Authority, certificate: Path, **more: str) -> dict[str, str]:
+    """Of a program that has this certificate, and no secret."""
+    own = {"DTHREADING_TLS_CERT": str(certificate), "DTHREADING_TLS_CA": str(authority.file)}
+    return cluster.client_environment(**own, DTHREADING_SECRET_FILE="/nowhere", **more)
+
+
+def result_of(environment: dict[str, str]) -> str:
+    command = [sys.executable, "-W", "error", "-c", LOCK]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=60).stdout
+
+
+def test_the_owner_of_a_certificate_may_do_what_its_line_says(three: Cluster, authority: Authority) -> None:
+    orders = authority.issue("orders-1")
+    assert result_of(environment(three, authority, orders, DTHREADING_NAMESPACE="orders")) == "locked\n"
+    refused = result_of(environment(three, authority, orders, DTHREADING_NAMESPACE="billing"))
+    assert refused.startswith("NotAllowed")
+    assert "the certificate of 'orders-1' is for the namespace orders*" in refused
+
+
+def test_a_certificate_in_no_line_is_refused(three: Cluster, authority: Authority) -> None:
+    refused = result_of(environment(three, authority, authority.issue("stranger")))
+    assert "the certificate of 'stranger' is in no line" in refused
+
+
+def test_a_certificate_of_another_authority_is_refused(three: Cluster, authority: Authority, tmp_path: Path) -> None:
+    other = Authority(tmp_path)
+    refused = result_of(environment(three, authority, other.issue("ada"), DTHREADING_LEASE="2"))
+    assert refused.startswith("NotAuthenticated")
+    assert "does not believe our certificate" in refused
+
+
+def test_a_replica_has_to_show_a_certificate_for_its_address(
+    three: Cluster, authority: Authority, tmp_path: Path
+) -> None:
+    """Here the client believes another authority."""
+    ada = authority.issue("ada")
+    refused = result_of({**environment(three, authority, ada), "DTHREADING_TLS_CA": str(Authority(tmp_path).file)})
+    assert refused.startswith("NotAuthenticated")
+    assert "its certificate is not believed" in refused
+
+
+def test_an_operator_with_a_certificate_asks_and_a_client_does_not(three: Cluster, authority: Authority) -> None:
+    command = [sys.executable, "-m", "dthreading.commands", "status"]
+    for name, code in (("ada", 0), ("orders-1", 1)):
+        known = environment(three, authority, authority.issue(name))
+        done = subprocess.run(command, env=known, cwd=ROOT, capture_output=True, text=True, check=False, timeout=60)
+        assert done.returncode == code, done.stdout + done.stderr
+
+
+def test_replicas_with_certificates_alone_form_a_group(authority: Authority) -> None:
+    """There is no secret anywhere."""
+    names = authority.folder / "names"
+    names.write_text(NAMES)
+    options = ("--tls-cert", str(authority.issue("replica", "127.0.0.1")), "--tls-ca", str(authority.file))
+    with Cluster(3, memory=True, options=(*options, "--tls-names", str(names)), secret=False) as cluster:
+        orders = authority.issue("orders-1")
+        assert result_of(environment(cluster, authority, orders, DTHREADING_NAMESPACE="orders")) == "locked\n"
+
+
+def test_names_are_looked_up_from_the_top() -> None:
+    names = NamesFile.parse("name=a* role=client namespace=x%20y\nname=* role=operator # the rest\n", "names")
+    assert names.rights("ab") == Rights("client", ("x y",), "the certificate of 'ab'")
+    assert names.rights("b") == Rights("operator", (), "the certificate of 'b'")
+
+
+@pytest.mark.parametrize("line", ["ada", "name=ada", "role=peer", "name=ada role=king", "name=a name=b role=peer"])
+def test_a_line_that_says_nothing_is_told_by_its_number(line: str) -> None:
+    with pytest.raises(NotAuthenticated, match="names, line 2"):
+        NamesFile.parse(f"# names\n{line}\n", "names")
+
+
+def test_a_certificate_that_is_about_to_end_is_spoken_of_until_a_new_one_lies_there(authority: Authority) -> None:
+    """In the log, and where an operator looks. Nothing is started anew."""
+    names = authority.folder / "names"
+    names.write_text(NAMES)
+    own = authority.issue("replica", "127.0.0.1", days=3)
+    options = ("--tls-cert", str(own), "--tls-ca", str(authority.file), "--tls-names", str(names))
+    with Cluster(1, memory=True, options=options) as cluster:
+        (node,) = cluster.nodes
+        cluster.until(lambda: "the certificate of this replica ends on" in node.log_text())
+        command = [sys.executable, "-m", "dthreading.commands", "status"]
+        ada = environment(cluster, authority, authority.issue("ada"))
+        asked = subprocess.run(command, env=ada, cwd=ROOT, capture_output=True, text=True, check=False, timeout=60)
+        assert asked.returncode == 1, "somebody should look"
+        assert "has a certificate that ends on" in asked.stderr
+        authority.issue("replica", "127.0.0.1", days=90)
+        cluster.until(lambda: node.ask("status")["certificate_ends"] > time.time() + 80 * 86400)
+        cluster.until(lambda: "the files of certificates have changed" in node.log_text())
+        assert "secret file has changed" not in node.log_text()
+
+
+def test_a_certificate_that_has_ended_is_told_before_anything_is_started(authority: Authority) -> None:
+    names = authority.folder / "names"
+    names.write_text(NAMES)
+    own = authority.issue("old", days=-1)
+    command = [sys.executable, "-m", "replicas.cli", "--listen", "127.0.0.1:0", "--memory", "--tls-cert", str(own)]
+    command += ["--tls-ca", str(authority.file), "--tls-names", str(names)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=60)
+    assert done.returncode == 2
+    assert "old.pem ended on" in done.stderr

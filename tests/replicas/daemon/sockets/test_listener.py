@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where a replica listens while its machine has lost its address. (`tests/system/machines` has machines that get another.)"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import threading
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from replicas.daemon.process.loop import Loop
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.sockets import listener
+
+
+def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.socket]) -> None:
+    """A replica whose machine has lost its address looks so often for another one, and then ends."""
+    tries: list[int] = []
+    looked: list[asyncio.Future[None]] = []
+
+    def listen(_: Any) -> socket.socket:
+        tries.append(0)
+        if len(tries) == 3:
+            looked[0].get_loop().call_soon_threadsafe(looked[0].set_result, None)
+        return find()
+
+    monkeypatch.setattr(listener, "ADDRESS_POLL_S", 0.0)
+    monkeypatch.setattr(listener, "_is_ours", lambda _: False)
+    monkeypatch.setattr(listener, "listen", listen)
+    options: Any = SimpleNamespace(listen_fd=None, listen=Address("locks.example", 7450))
+
+    async def story() -> None:
+        loop: Any = asyncio.get_running_loop()
+        looked.append(loop.create_future())
+        with socket.create_server(("127.0.0.1", 0)) as first:
+            staying = listener.Listener(options, first, asyncio.BufferedProtocol, loop)
+            await looked[0]
+            staying.close()
+            assert first.fileno() != -1
+
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        runner.run(story())
+
+
+def test_a_port_that_is_taken_at_the_new_address_is_told_of_once(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def find() -> socket.socket:
+        raise BadOptions("cannot listen on locks.example:7450: another process listens there")
+
+    monkeypatch.setattr(logging.getLogger("dthreading"), "propagate", True)
+    look_three_times(monkeypatch, find)
+    [said] = caplog.messages
+    assert said.endswith("its address is gone: cannot listen on locks.example:7450: another process listens there")
+
+
+def test_a_replica_does_not_hide_on_the_loopback_address_of_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without any address, a machine may know its own name as 127.0.0.2. The replica would stay there for ever."""
+    found: list[socket.socket] = []
+
+    def find() -> socket.socket:
+        found.append(socket.create_server(("127.0.0.2", 0)))
+        return found[-1]
+
+    look_three_times(monkeypatch, find)
+    assert [one.fileno() for one in found[:2]] == [-1, -1]
+
+
+def test_a_socket_that_is_found_after_the_replica_has_ended_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    found: list[socket.socket] = []
+    ended = threading.Event()
+    join = Loop.shutdown_default_executor
+
+    async def all_tasks_are_over(loop: Loop, *timeout: Any) -> None:
+        ended.set()
+        await join(loop, *timeout)
+
+    def find() -> socket.socket:
+        if len(found) == 2:
+            ended.wait()
+        found.append(socket.create_server(("127.0.0.2", 0)))
+        return found[-1]
+
+    monkeypatch.setattr(Loop, "shutdown_default_executor", all_tasks_are_over)
+    look_three_times(monkeypatch, find)
+    assert [one.fileno() for one in found] == [-1, -1, -1]

@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Connections through something that passes them on: a forwarded port, or a stranger who took a replica's port.
+
+They are what can be seen on one machine of what happens between several (see tests/system/machines).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dthreading._client.calls.client import Client
+from dthreading._client.discovery import admin_client
+from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.settings.config import Settings
+from dthreading.wire.messages import Lifetime
+from tests.cluster import Cluster
+
+LOCK = Target("test", "orders", "Lock", (), Lifetime.NAMED)
+
+
+class Relay:
+    """Listens on a port of its own and passes each connection on to another address."""
+
+    def __init__(self, target: str) -> None:
+        host, _, port = target.rpartition(":")
+        self._target = (host, int(port))
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.carried = bytearray()
+        """What clients said through it."""
+        self._stopping = threading.Event()
+        self._threads = [threading.Thread(target=self._accept)]
+        self._threads[0].start()
+
+    def _accept(self) -> None:
+        while not self._stopping.is_set():
+            if select.select([self._listener], [], [], 0.05)[0]:
+                came, _ = self._listener.accept()
+                self._threads.append(threading.Thread(target=self._pass_on, args=(came,)))
+                self._threads[-1].start()
+
+    def _pass_on(self, came: socket.socket) -> None:
+        with came, socket.create_connection(self._target) as goes, contextlib.suppress(OSError):
+            while not self._stopping.is_set():
+                for source in select.select([came, goes], [], [], 0.05)[0]:
+                    data = source.recv(65536)
+                    if not data:
+                        return
+                    if source is came:
+                        self.carried += data
+                    (goes if source is came else came).sendall(data)
+
+    def close(self) -> None:
+        self._stopping.set()
+        for thread in self._threads:
+            thread.join(20)
+        self._listener.close()
+
+
+@pytest.fixture(scope="module")
+def one() -> Iterator[Cluster]:
+    with Cluster(1, memory=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def relay(one: Cluster) -> Iterator[Relay]:
+    relay = Relay(one.nodes[0].address)
+    yield relay
+    relay.close()
+
+
+def settings(one: Cluster, server: str, **more: Any) -> Settings:
+    return Settings(servers=(server,), namespace="test", secret=one.secret_file, **more)
+
+
+def test_a_forwarded_port_works_and_whoever_forwards_it_reads_nothing(one: Cluster, relay: Relay) -> None:
+    """The client finds out that something stands between, and encrypts from then on."""
+    client = Client(settings(one, relay.address))
+    try:
+        for _ in range(20):
+            answer = client.call(LOCK, "acquire", (True, 1), ACQUIRE)
+            client.call(LOCK, "release", (answer.value,), RELEASE)
+        assert answer.value
+        assert b"acquire" not in relay.carried
+        assert b"orders" not in relay.carried
+    finally:
+        client.close()
+    one.until(lambda: "comes again encrypted" in one.nodes[0].log_text())
+
+
+PROGRAM = """
+import dthreading, dthreading.queue
+
+items = dthreading.queue.Queue(name="items")
+item = bytes(range(256)) * 20_000
+items.put(item)
+assert items.get() == item
+"""
+
+
+def test_a_large_item_passes_a_forwarded_port_in_one_piece(one: Cluster, relay: Relay) -> None:
+    """It is many records long, in both directions."""
+    environment = one.client_environment(DTHREADING_SERVERS=relay.address)
+    subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM], env=environment, check=True, timeout=60)
+
+
+def test_an_operator_asks_through_a_forwarded_port(one: Cluster, relay: Relay) -> None:
+    assert admin_client.ask_any(settings(one, relay.address), "status", ())["role"] == "leader"

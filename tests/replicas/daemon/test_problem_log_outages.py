@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the logs of real replicas tell of an outage."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+
+import pytest
+
+from tests.cluster import Cluster, Node
+from tests.command_runner import run
+
+
+def test_an_outage_is_told_by_every_replica() -> None:
+    """One process is stopped, which keeps its connections; then a majority is gone, and comes back."""
+    with Cluster(3, memory=False) as cluster:
+        leader = cluster.leader()
+        stopped, killed = (node for node in cluster.nodes if node is not leader)
+        cluster.until(lambda: "this replica leads" in leader.log_text())
+        cluster.until(lambda: f"replica {leader.number} leads" in killed.log_text())
+        stopped.signal(signal.SIGSTOP)
+        silent = f"does not hear replica {stopped.number} at {stopped.address}: "
+        cluster.until(lambda: silent in leader.log_text())
+        killed.kill()
+        cluster.until(lambda: "the majority is lost. 1 of the 3 members is in reach" in leader.log_text())
+        stopped.signal(signal.SIGCONT)
+        cluster.until(lambda: "hears a leader again, after " in leader.log_text())
+        cluster.until(lambda: f"replica {stopped.number} at {stopped.address} is back, after " in leader.log_text())
+        killed.start()
+
+
+def status(cluster: Cluster) -> str:
+    """What `dthreading status` complains of, which is why it ends with 1."""
+    servers = ",".join(node.address for node in cluster.nodes if node.running)
+    done = run(["-m", "dthreading.commands", "status"], cluster.client_environment(DTHREADING_SERVERS=servers))
+    assert done.returncode == bool(done.stderr), done.stderr
+    return done.stderr
+
+
+def without_its_disk(node: Node) -> None:
+    """Started as always."""
+    node.kill()
+    shutil.rmtree(node.data)
+    node.start(wait=False)
+
+
+def grown(cluster: Cluster) -> list[Node]:
+    """One has become three."""
+    newcomers = [cluster.newcomer(cluster.nodes[0].address).listen() for _ in range(2)]
+    assert cluster.members("add", *(node.address for node in newcomers)).returncode == 0
+    return cluster.nodes
+
+
+@pytest.mark.parametrize("whom_it_joined", ["runs", "is gone"])
+def test_a_lost_disk_of_one_that_joined(whom_it_joined: str, nobody: str) -> None:
+    """It is told everywhere, once, and what is told mends it; a second time as well."""
+    with Cluster(1) as cluster:
+        first, _, victim = grown(cluster)
+        victim.joins = victim.joins if whom_it_joined == "runs" else nobody
+        for _ in range(2):
+            was = victim.ask("status")["replica"]
+            without_its_disk(victim)
+            advice = f"run `dthreading members replace {was} {victim.address}`"
+            silence = f"does not hear replica {was} at "
+            cluster.until(lambda: advice in victim.log_text() and silence in first.log_text())
+            assert advice in status(cluster)
+            assert victim.log_text().count(advice) == 1
+            assert first.log_text().count(f"linked to replica {was} ") < 10, "not with each try"
+            assert cluster.members("replace", str(was), victim.address).returncode == 0
+            victim.wait_ready()
+            cluster.until(lambda: not status(cluster))
+
+
+def test_a_second_lost_disk_of_one_that_formed_the_group() -> None:
+    """Its list calls it by the id that it had at first, to which nobody answers any more."""
+    with Cluster(3) as cluster:
+        victim = cluster.nodes[2]
+        victim.joins, victim.options = cluster.nodes[0].address, ("--replace", "3")
+        without_its_disk(victim)
+        victim.wait_ready()
+        victim.joins, victim.options = "", ("--cluster", ",".join(node.address for node in cluster.nodes))
+        without_its_disk(victim)
+        assert victim.wait() == 5
+        assert victim.log_text().rstrip().endswith("--replace 4.")
+
+
+def test_a_lost_disk_of_one_that_began_alone() -> None:
+    """It does so again, and there are two groups."""
+    with Cluster(1) as cluster:
+        victim, *_ = grown(cluster)
+        without_its_disk(victim)
+        advice = "start it on an empty directory with --join and --replace 1"
+        cluster.until(lambda: advice in victim.log_text())
+        assert advice in status(cluster)

@@ -1,0 +1,221 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records at Amazon, which is moto's server on loopback here: no name, account or machine of Amazon's is involved."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import dns.name
+import pytest
+from botocore.awsrequest import AWSResponse
+from botocore.exceptions import ClientError
+from moto.server import ThreadedMotoServer
+
+from replicas.dns import route53
+from replicas.dns.view import Node, View
+from replicas.dns.zone import Zone, zone_of
+from tests.cluster import Cluster
+
+DOMAIN = dns.name.from_text("locks.example.org")
+THREE = View("1f2e", 7, tuple(Node(number, f"192.0.2.{number}", 7450) for number in (1, 2, 3)), leads=True)
+FOURTH = THREE._replace(epoch=8, nodes=(*THREE.nodes[1:], Node(4, "192.0.2.4", 7450)))
+"""A fourth replica took the place of the first."""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[str]:
+    running = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
+    running.start()
+    yield "http://{}:{}".format(*running.get_host_and_port())
+    running.stop()
+
+
+@pytest.fixture
+def client(server: str, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """As a replica makes it, in an environment that knows loopback alone."""
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    given = {"ACCESS_KEY_ID": "none", "SECRET_ACCESS_KEY": "none", "EC2_METADATA_DISABLED": "true"}
+    files = {"CONFIG_FILE": os.devnull, "SHARED_CREDENTIALS_FILE": os.devnull}
+    for name, value in {**given, **files, "ENDPOINT_URL_ROUTE_53": server}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    made = route53.connect()
+    assert made.meta.endpoint_url == server
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def hosted(client: Any) -> Iterator[str]:
+    """The id of the hosted zone example.org."""
+    made = client.create_hosted_zone(Name="example.org", CallerReference="a test")["HostedZone"]["Id"]
+    yield made.rpartition("/")[2]
+    records = client.list_resource_record_sets(HostedZoneId=made)["ResourceRecordSets"]
+    changes = [
+        {"Action": "DELETE", "ResourceRecordSet": entry} for entry in records if entry["Type"] not in {"NS", "SOA"}
+    ]
+    if changes:
+        client.change_resource_record_sets(HostedZoneId=made, ChangeBatch={"Changes": changes})
+    client.delete_hosted_zone(Id=made)
+
+
+def zone(view: View) -> Zone:
+    return zone_of(DOMAIN, view, lambda host: [host])
+
+
+def records(client: Any, hosted: str) -> dict[tuple[str, str], set[str]]:
+    """What stands there now, but for Amazon's own."""
+    found = client.list_resource_record_sets(HostedZoneId=hosted)["ResourceRecordSets"]
+    return {
+        (entry["Name"], entry["Type"]): {record["Value"] for record in entry["ResourceRecords"]}
+        for entry in found
+        if entry["Type"] not in {"NS", "SOA"}
+    }
+
+
+def write(client: Any, hosted: str, name: str, kind: str, value: str) -> None:
+    """Somebody has a record of his own."""
+    entry = {"Name": name, "Type": kind, "TTL": 60, "ResourceRecords": [{"Value": value}]}
+    batch = {"Changes": [{"Action": "CREATE", "ResourceRecordSet": entry}]}
+    client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
+
+
+def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str) -> None:
+    batches: list[Any] = []
+    client.meta.events.register(
+        "provide-client-params.route53.ChangeResourceRecordSets",
+        lambda params, **_: batches.append(params["ChangeBatch"]["Changes"]),
+    )
+    route53.sync(client, "example.org", zone(THREE), THREE)
+    assert records(client, hosted)["locks.example.org.", "A"] == {"192.0.2.1", "192.0.2.2", "192.0.2.3"}
+    assert route53.sync(client, hosted, zone(THREE), THREE) == 0
+    route53.sync(client, hosted, zone(FOURTH), FOURTH)
+    first, second = batches
+    assert {change["Action"] for change in first} == {"CREATE"}
+    names = {change["ResourceRecordSet"]["Name"] for change in second}
+    services = ("_dthreading._tcp.locks.example.org.", "_concoord._tcp.locks.example.org.")
+    assert names == {"locks.example.org.", *services, "replica-1.locks.example.org.", "replica-4.locks.example.org."}
+    places = {f"0 0 7450 replica-{id}.locks.example.org." for id in (2, 3, 4)}
+    assert [records(client, hosted)[service, "SRV"] for service in services] == [places, places]
+
+
+def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
+    """It comes late; or its successor writes between its look at the records and its change."""
+    route53.sync(client, hosted, zone(THREE), THREE)
+    fifth = FOURTH._replace(epoch=9, nodes=FOURTH.nodes[1:])
+
+    class Late:
+        """What the former leader has, whose request is on its way while another one is served."""
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(client, name)
+
+        def change_resource_record_sets(self, **request: Any) -> Any:
+            route53.sync(client, hosted, zone(fifth), fifth)
+            return client.change_resource_record_sets(**request)
+
+    with pytest.raises(ClientError, match="InvalidChangeBatch"):
+        route53.sync(Late(), hosted, zone(FOURTH), FOURTH)
+    after = records(client, hosted)
+    assert after["locks.example.org.", "A"] == {"192.0.2.3", "192.0.2.4"}
+    assert route53.sync(client, hosted, zone(FOURTH), FOURTH) == 0
+    assert records(client, hosted) == after
+
+
+def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
+    write(client, hosted, "locks.example.org", "TXT", '"v=spf1 -all"')
+    write(client, hosted, "www.locks.example.org", "A", "198.51.100.1")
+    for view in (THREE, FOURTH):
+        route53.sync(client, hosted, zone(view), view)
+    there = records(client, hosted)
+    assert there["www.locks.example.org.", "A"] == {"198.51.100.1"}
+    assert '"v=spf1 -all"' in there["locks.example.org.", "TXT"]
+    assert len(there["locks.example.org.", "TXT"]) == 5
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "value"),
+    [
+        ("", "TXT", r'"Caf\303\251"'),
+        ("", "TXT", '"group=admins"'),
+        ("", "TXT", '"replica=of a Roman" "statue"'),
+        ("", "SRV", "0 0 1 other.example.org."),
+        ("", "MX", "10 mail.example.org."),
+        ("_dthreading._tcp.", "TXT", '"ours"'),
+        ("_concoord._tcp.", "SRV", "0 0 14000 other.example.org."),
+        ("_concoord._tcp.", "CNAME", "other.example.org."),
+        ("replica-1.", "TXT", '"rack 4"'),
+        ("replica-9.", "A", "198.51.100.1"),
+        (r"caf\303\251.", "A", "198.51.100.1"),
+    ],
+)
+def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, client: Any, hosted: str) -> None:
+    name += "locks.example.org."
+    write(client, hosted, name, kind, value)
+    for view in (THREE, FOURTH):
+        assert route53.sync(client, hosted, zone(view), view)
+    assert route53.sync(client, hosted, zone(FOURTH), FOURTH) == 0
+    listed = client.list_resource_record_sets(HostedZoneId=hosted)["ResourceRecordSets"]
+    (entry,) = [entry for entry in listed if {"Value": value} in entry["ResourceRecords"]]
+    assert (entry["Type"], entry["TTL"]) == (kind, 60)
+
+
+@pytest.mark.parametrize(("kind", "value"), [("A", "198.51.100.1"), ("CNAME", "other.example.org.")])
+def test_a_new_member_does_not_take_somebodys_name(kind: str, value: str, client: Any, hosted: str) -> None:
+    write(client, hosted, "replica-4.locks.example.org", kind, value)
+    route53.sync(client, hosted, zone(THREE), THREE)
+    before = records(client, hosted)
+    with pytest.raises(route53.ZoneConflict, match=f"replica-4.locks.example.org. has {kind} records"):
+        route53.sync(client, hosted, zone(FOURTH), FOURTH)
+    assert records(client, hosted) == before
+
+
+def test_a_name_that_is_in_use_is_not_taken(client: Any, hosted: str) -> None:
+    """By a machine, or by another group: programs would find now one, now the other."""
+    write(client, hosted, "locks.example.org", "A", "198.51.100.1")
+    with pytest.raises(route53.ZoneConflict, match="that no group made"):
+        route53.sync(client, hosted, zone(THREE), THREE)
+    other = dns.name.from_text("others.example.org")
+    route53.sync(client, hosted, zone_of(other, THREE, lambda host: [host]), THREE)
+    stranger = THREE._replace(group="3c4d", epoch=99)
+    with pytest.raises(route53.ZoneConflict, match="is the name of the group 1f2e in Route 53, and this one is 3c4d"):
+        route53.sync(client, hosted, zone_of(other, stranger, lambda host: [host]), stranger)
+    heir = THREE._replace(group="1f2e.aa", epoch=1)
+    assert route53.sync(client, hosted, zone_of(other, heir, lambda host: [host]), heir)
+
+
+def test_the_hosted_zone_must_be_clear(client: Any, hosted: str) -> None:
+    with pytest.raises(route53.ZoneConflict, match=r"no hosted zone example\.com"):
+        route53.sync(client, "example.com", zone(THREE), THREE)
+    second = client.create_hosted_zone(Name="example.org", CallerReference="another")["HostedZone"]["Id"]
+    with pytest.raises(route53.ZoneConflict, match=f"several hosted zones example.org: name one by its id, .*{hosted}"):
+        route53.sync(client, "example.org", zone(THREE), THREE)
+    client.delete_hosted_zone(Id=second)
+
+
+def test_who_asks_too_often_is_told_to_wait_and_does(client: Any, hosted: str) -> None:
+    refused = []
+    text = "<ErrorResponse><Error><Code>Throttling</Code><Message>Rate exceeded</Message></Error></ErrorResponse>"
+
+    def refuse(request: Any, **_: Any) -> AWSResponse | None:
+        if len(refused) == 2:
+            return None
+        refused.append(request.url)
+        answer = AWSResponse(request.url, 400, {}, None)
+        answer._content = text.encode()
+        return answer
+
+    client.meta.events.register("before-send.route53", refuse)
+    assert route53.sync(client, hosted, zone(THREE), THREE)
+    assert len(refused) == 2
+
+
+def test_the_leader_of_a_group_keeps_them(client: Any, hosted: str) -> None:
+    with Cluster(1, options=("--domain", "locks.example.org", "--route53", "example.org")) as cluster:
+        (node,) = cluster.nodes
+        service = "_dthreading._tcp.locks.example.org.", "SRV"
+        port = node.address.rpartition(":")[2]
+        cluster.until(lambda: records(client, hosted).get(service) == {f"0 0 {port} replica-1.locks.example.org."})
+        cluster.until(lambda: "Route 53 has the members of epoch 1 now" in node.log_text())

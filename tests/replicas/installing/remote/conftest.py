@@ -1,0 +1,16 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each test has hosts of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.ssh_hosts import World, new_world
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with new_world() as made:
+        yield made

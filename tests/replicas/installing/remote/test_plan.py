@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The file of hosts is read as it is meant, or refused with one sentence before any host is asked."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from replicas.daemon.settings.address import BadOptions
+from replicas.installing.remote.plan import Plan, read_plan
+
+PAGE = (Path(__file__).resolve().parents[4] / "docs" / "hosts.md").read_text(encoding="utf-8")
+ONE = '[one]\nssh = "10.0.0.1"\n'
+
+
+def plan_of(text: str, folder: Path) -> Plan:
+    (folder / "hosts.toml").write_bytes(text.encode())
+    return read_plan(str(folder / "hosts.toml"))
+
+
+def test_the_pages_file_is_read_also_as_windows_saves_it(tmp_path: Path) -> None:
+    (text,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+    plan = plan_of("\ufeff" + text.replace("\n", "\r\n"), tmp_path)
+    assert plan.replicas == 3
+    assert [(host.ssh, host.address, host.options["zone"]) for host in plan.hosts] == [
+        (("me@one.example.org",), "10.0.0.1:7450", "a"),
+        (("-p", "2222", "me@two.example.org"), "10.0.0.2:7450", "b"),
+        (("three.example.org",), "three.example.org:7450", "c"),
+    ]
+
+
+def test_what_stands_above_holds_for_hosts_that_do_not_say_otherwise(tmp_path: Path) -> None:
+    above = 'lease = 20\nsecret-file = "s"\nenvironment = {A = "all", B = "all"}\n'
+    plan = plan_of(f'{above}{ONE}[two]\nssh = "me@10.0.0.2"\nlease = 30\nenvironment = {{B = "own"}}', tmp_path)
+    assert [host.options["lease"] for host in plan.hosts] == [20, 30]
+    assert [host.environment for host in plan.hosts] == [{"A": "all", "B": "all"}, {"A": "all", "B": "own"}]
+    assert (plan.replicas, plan.secret_file) == (1, tmp_path / "s")
+
+
+def test_every_port_of_a_replica_is_among_those_that_are_checked(tmp_path: Path) -> None:
+    """A port that is taken is then refused before any host is changed."""
+    (host,) = plan_of(f'{ONE}metrics = "10.0.0.1:9450"\npage = "10.0.0.1:8450"', tmp_path).hosts
+    assert {address.port for address in host.ports} == {7450, 9450, 8450}
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    [("10.0.0.1:1", "10.0.0.1:1"), ("fd00::1", "[fd00::1]:7450"), ("[fd00::1]", "[fd00::1]:7450")],
+)
+def test_an_address_may_go_without_its_port(written: str, meant: str, tmp_path: Path) -> None:
+    assert plan_of(f'{ONE}address = "{written}"', tmp_path).hosts[0].address == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        ("", "names no host"),
+        ("[one", "is not a TOML file"),
+        ("[one.example.org]", "a name with dots takes quotes"),
+        ('[[hosts]]\nssh = "one"', "each host is a table of its own name"),
+        (f"{ONE}replicas = 1", "replicas belongs above the first host"),
+        (f'ssh = "one"\n{ONE}', "ssh belongs in the table of a host"),
+        (f"replicas = 3\n{ONE}", "from 1 to 1"),
+        (f"replicas = true\n{ONE}", "must be a whole number"),
+        (f'{ONE}zoen = "a"', "unknown key 'zoen'"),
+        (f'{ONE}data-dir = "/a"', "unknown key 'data-dir'"),
+        (f'{ONE}zone = "a "', "blanks around it"),
+        (f"{ONE}lease = 0", "out of range"),
+        (f'{ONE}address = "0.0.0.0"', "no address at which others could find it"),
+        (f'{ONE}address = "10.0.0.1:0"', "no address at which others could find it"),
+        (f'{ONE}folder = "$HOME/a"', "has a character"),
+        (f'{ONE}environment = {{"A B" = "c"}}', "must be a table of strings"),
+        (f'{ONE}environment = {{PYTHONPATH = "c"}}', "`modules` copies"),
+        ('[one]\nssh = "ssh one"', "what is typed after that word"),
+        ('[one]\nssh = "\'one"', "No closing quotation"),
+        ('[one]\nssh = "one -p 2222"', "ends with the host"),
+        ('[one]\nssh = "me@one:2222"', "ends with the host"),
+        (f'{ONE}[two]\nssh = "me@10.0.0.1"', "[one] and [two] have the same address"),
+        (f'{ONE}[two]\nssh = "10.0.0.1"\naddress = "10.0.0.2"', "[one] and [two] have the same folder"),
+        (f'{ONE}[two]\naddress = "localhost"', "where the other hosts cannot reach it"),
+    ],
+)
+def test_a_mistake_is_named(text: str, sentence: str, tmp_path: Path) -> None:
+    with pytest.raises(BadOptions, match=re.escape(sentence)):
+        plan_of(text, tmp_path)

@@ -1,0 +1,220 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Digests of the state: equal where the history is, different where one field is, and no dearer for more of a state."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from replicas.machine import log_commands
+from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.random_log import Chaos
+from tests.tracing import times_dearer
+
+
+def whole(machine: Machine) -> dict[int, bytes]:
+    """The digests of everything."""
+    audit = log_commands.Audit(
+        tuple((id, tuple(session.handles)) for id, session in machine.sessions.items()),
+        tuple(machine.registry.numbers),
+    )
+    inventory = AuditDigester(machine, audit)
+    while not inventory.step(1 << 16):
+        pass
+    return digests(inventory.parts)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_state_that_was_restored_has_the_digests_of_one_that_was_lived(seed: int) -> None:
+    """Else a replica that was restarted would be taken for one that is wrong."""
+    chaos = Chaos(seed)
+    luck = random.Random(seed)
+    copy = Machine()
+    for entry in chaos.entries(1000):
+        copy.apply(entry)
+        if luck.random() < 0.02:
+            copy = Machine.restore([copy.dump()])
+        if luck.random() < 0.05:
+            assert whole(copy) == whole(chaos.machine)
+    assert len(whole(copy)) > 5
+
+
+def rotten(bench: Bench) -> dict[str, Any]:
+    """By what is spoilt, something that spoils it; and a state in which there is all of it."""
+    ann, bob = bench.open("ann"), bench.open("bob")
+    lock = ann.attach("Lock", "lock")
+    lock.acquire(True, 1)
+    bob.attach("Lock", "lock").parked("acquire", True, 1)
+    queue = ann.attach("Queue", "queue", 0, False)
+    for number in range(10):
+        queue.put(True, b"%d" % number)
+    permits = ann.attach("Semaphore", "permits", 3)
+    permits.acquire(True)
+    machine = bench.machine
+    held, items = bench.object("lock"), bench.object("queue")
+
+    def item() -> None:
+        entries = items.store._entries
+        entries[4] = (*entries[4][:2], b"5", ann.id)
+
+    return {
+        "a holder": lambda: setattr(held, "owner", bob.id),
+        "a fence": lambda: setattr(held, "fence", held.fence ^ 64),
+        "a waiter's thread": lambda: setattr(next(iter(held.waiting)), "thread", 7),
+        "an item": item,
+        "what cannot even be read": lambda: setattr(held, "waiting", None) or setattr(held, "queues", None),
+        "what cannot be written": lambda: setattr(held, "fence", {1, 2}),
+        "a count": lambda: setattr(bench.object("permits"), "available", 3),
+        "a name": lambda: setattr(held, "name", "lick"),
+        "attachments": lambda: setattr(held, "attached", 9),
+        "a lease's epoch": lambda: setattr(machine.sessions[bob.id], "epoch", 9),
+        "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].call_slots.values())), "number", 77),
+        "what a handle means": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
+        "a stake": machine.sessions[ann.id].holdings.clear,
+        "users of a namespace": lambda: setattr(machine.registry.namespaces["n"], "sessions", 1),
+        "the counter of fences": lambda: setattr(machine, "fence", 0),
+        "a newcomer": lambda: setattr(machine.roster, "top", 40),
+        "an object that is gone": lambda: machine.registry.numbers.pop(items.number),
+    }
+
+
+@pytest.mark.parametrize("what", rotten(Bench()))
+def test_whatever_goes_bad_makes_a_difference_where_it_is(what: str) -> None:
+    """Each field of each part; and none but that part, but the head counts what there is."""
+    bench = Bench()
+    spoils = rotten(bench)
+    before = whole(bench.machine)
+    spoils[what]()
+    after = whole(bench.machine)
+    differ = {key for key in before if before[key] != after.get(key)}
+    machine = bench.machine
+    expected = {
+        "a holder": "lock", "a fence": "lock", "a name": "lock", "attachments": "lock",
+        "what cannot even be read": "lock", "what cannot be written": "lock",
+        "an item": "queue", "an object that is gone": "queue", "a count": "permits",
+    }.get(what)  # fmt: skip
+    if expected is not None:
+        number = next(known.number for (_, name), known in machine.registry.objects.items() if name == expected)
+        assert number in differ
+        assert all(key < 0 or key == number for key in differ), "a session's handles and waits may tell of it, too"
+    else:
+        assert differ
+        assert (HEAD in differ) == (what in {"the counter of fences", "a newcomer"})
+        assert all(key <= 0 for key in differ)
+
+
+def test_what_lies_deep_goes_bad_no_more_quietly() -> None:
+    """The last of many items, the last who waits, and the last handle of a session: an image is digested to its end."""
+    bench = Bench()
+    ann = bench.open("ann")
+    queue, lock = ann.attach("Queue", "queue", 0, False), ann.attach("Lock", "lock")
+    for number in range(2 * PIECE):
+        ann.attach("Lock", f"l{number}")
+        queue.put(True, b"%d" % number)
+    lock.acquire(True, 1)
+    for _ in range(PIECE):
+        lock.parked("acquire", True, 1)
+    machine, items, line = bench.machine, bench.object("queue"), bench.object("lock")
+    session = machine.sessions[ann.id]
+    before = whole(machine)
+    *_, last = line.waiting
+    last.leave()
+    after = whole(machine)
+    assert {key for key in before if before[key] != after[key]} == {line.number}
+    line.waiting.park(last)
+    assert whole(machine) == before
+    items.store._entries[-1] = (*items.store._entries[-1][:2], b"x", ann.id)
+    session.handles[max(session.handles)] = items
+    after = whole(machine)
+    assert {key for key in before if before[key] != after[key]} == {items.number, -ann.id}
+
+
+def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
+    """However many objects, sessions and attachments of one session there are, and while they come and go."""
+    bench = Bench()
+    crowd = bench.open("crowd")
+    for number in range(3 * PIECE):
+        crowd.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
+    for number in range(2 * PIECE):
+        bench.open(f"client {number}")
+    machine = bench.machine
+    round = AuditCursor()
+    seen: set[int] = set()
+    handles: set[int] = set()
+    for _ in range(8):
+        audit = round.next(machine)
+        assert len(audit.objects) <= PIECE
+        assert sum(1 + len(some) for _, some in audit.sessions) <= 2 * PIECE
+        seen.update(audit.objects, (-id for id, _ in audit.sessions))
+        handles.update(handle for id, some in audit.sessions for handle in some if id == crowd.id)
+        inventory = AuditDigester(machine, audit)
+        while not inventory.step(1 << 16):
+            pass
+        bench.do(log_commands.Delete("n", f"l{len(seen)}"))
+    assert seen >= set(machine.registry.numbers) | {-id for id in machine.sessions}
+    assert handles == set(machine.sessions[crowd.id].handles)
+    assert bench.do(round.next(machine)).audit is not None
+
+
+def test_an_audit_costs_the_same_however_much_there_is() -> None:
+    """Sixteen times as many objects make the rounds longer, and no piece of them dearer."""
+
+    def piece_among(count: int) -> Callable[[], None]:
+        bench = Bench()
+        ann = bench.open()
+        for number in range(count):
+            ann.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
+        round = AuditCursor()
+        round.next(bench.machine)
+
+        def run() -> None:
+            audit = round.next(bench.machine)
+            inventory = AuditDigester(bench.machine, audit)
+            assert inventory.step(1 << 30)
+
+        return run
+
+    assert times_dearer(piece_among, few=2 * PIECE, many=16 * 2 * PIECE) <= 1.2
+
+
+def test_a_large_object_is_digested_in_slices_while_it_changes() -> None:
+    """The images are those of the audit's slot, whatever was applied since."""
+    bench = Bench()
+    ann = bench.open()
+    queue = ann.attach("Queue", "q", 0, False)
+    for number in range(2000):
+        queue.put(True, b"%d" % number)
+    audit = AuditCursor().next(bench.machine)
+    at_once, slowly = AuditDigester(bench.machine, audit), AuditDigester(bench.machine, audit)
+    assert at_once.step(1 << 30)
+    slices = 1
+    while not slowly.step(1024):
+        slices += 1
+        queue.get(True)
+        ann.attach("Lock", f"l{slices}").acquire(True, 1)
+    assert slices > 20
+    assert slowly.parts == at_once.parts
+    assert slowly.name(bench.object("q").number) == "Queue 'q' of namespace 'n'"
+    assert slowly.name(-ann.id) == f"session {ann.id}"
+    assert slowly.name(10**6) == "object number 1000000"
+    assert slowly.name(-(10**6)) == "session 1000000"
+
+
+def test_the_form_of_the_digests_is_known() -> None:
+    """When this fails, an image has changed its shape: raise FORM, and write the new digests here. Else, while a group
+    is upgraded replica by replica, the first one that is new differs from the majority, and stops.
+    """
+    bench = Bench()
+    bench.leads()
+    rotten(bench)
+    found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
+    assert FORM == 2
+    assert found == {
+        0: "9d83e7e4bbc00632", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
+        1: "f22ed7b67dbdc2e4", 2: "69da54549b0bc9b8", 3: "c48e3505c68b7144",
+    }  # fmt: skip

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects counted a slice at a time, and lines that move or stand still from one count to the next."""
+
+from __future__ import annotations
+
+from replicas.machine.census import SLICE, Census
+from tests.replicas.machine.harness import Bench, Client
+
+
+def counted(bench: Bench, former: Census | None = None, now_s: float = 0.0) -> Census:
+    census = Census(bench.machine, former, now_s)
+    for _ in census.work():
+        pass
+    return census
+
+
+def test_a_line_stands_still_until_somebody_else_is_first_in_it(bench: Bench, ann: Client, bob: Client) -> None:
+    lock, same = ann.attach("Lock", "a"), bob.attach("Lock", "a")
+    fence = lock.acquire(True, 1)
+    first, _ = same.parked("acquire", True, 1), same.parked("acquire", True, 2)
+    one = counted(bench, None, 100.0)
+    two = counted(bench, one, 130.0)
+    assert [(line.call, line.length, line.still_s) for line in two.lines] == [("Lock.acquire", 2, 30.0)]
+    assert two.holder(bench.object("a")) == "ann"
+    lock.release(fence)
+    assert first.outcome()
+    assert [(line.length, line.still_s) for line in counted(bench, two, 160.0).lines] == [(1, 0.0)]
+
+
+def test_what_ends_while_it_counts_is_not_counted(bench: Bench, ann: Client) -> None:
+    """A count takes several turns, and the state goes on in between."""
+    names = [str(number) for number in range(2 * SLICE)]
+    handles = [ann.attach("Lock", name) for name in names]
+    queue = ann.attach("Queue", "full", 0, False)
+    for _ in range(3):
+        queue.put(False, b"item")
+    census = Census(bench.machine, None, 0.0)
+    work = census.work()
+    next(work)
+    for handle in handles[SLICE:]:
+        handle.detach()
+    assert sum(1 for _ in work) == 1
+    assert census.kinds == {"Lock": SLICE, "Queue": 1}
+    assert (census.items, census.items_most, census.broken) == (3, 3, 0)
+
+
+def test_the_longest_lines_are_named_first(bench: Bench, ann: Client) -> None:
+    for name, waiting in (("short", 1), ("long", 3), ("middle", 2)):
+        lock = ann.attach("Lock", name)
+        lock.acquire(True, 1)
+        for thread in range(waiting):
+            lock.parked("acquire", True, 2 + thread)
+    assert [line.owner.name for line in counted(bench).busiest(2)] == ["long", "middle"]

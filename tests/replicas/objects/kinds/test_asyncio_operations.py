@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The operations that machine version 3 has brought: a put that can be undone, and a party that may leave."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.machine.core import Machine
+from replicas.objects.kinds import stores
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Configuration
+from tests.replicas.machine.harness import Bench, Client
+
+
+def client(version: int = 3) -> Client:
+    return Bench(Machine(Configuration("c", 0, (), Limits(machine_version=version).to_settings()))).open()
+
+
+@pytest.mark.parametrize("arguments", [(b"item", None, 1), ()])
+def test_below_that_version_they_are_refused_in_the_words_of_replicas_that_lack_them(arguments: tuple) -> None:
+    """Or the replicas of a group that is being upgraded would come apart."""
+    ann = client(2)
+    with pytest.raises(TypeError, match=r"^a Queue has no operation 'offer'$"):
+        ann.attach("Queue", "queue", 0, False).offer(*arguments)
+    with pytest.raises(TypeError, match=r"^a Barrier has no operation 'meet'$"):
+        ann.attach("Barrier", "barrier", 2).meet(*arguments[2:])
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+def test_an_item_is_found_among_many(kind: str) -> None:
+    """Wherever it stands, in whichever block."""
+    ann, count = client(), 3 * stores.BLOCK_MAX
+    queue, undone = ann.attach(kind, "queue", 0, False), []
+    for number in range(count):
+        queue.offer(b"%d" % number, number % 7, 1)
+        undone += [ann.last] * (number % 100 == 0)
+    for call in undone:
+        with pytest.raises(RuntimeError, match="undone"):
+            ann.withdraw(call, undo=True)
+    left = {int(queue.get(False)) for _ in range(queue.qsize())}
+    assert left == {number for number in range(count) if number % 100}
+    assert queue.state()[2] == len(left)
+
+
+def test_an_item_that_is_gone_is_not_compared_with_what_came_later() -> None:
+    ann = client()
+    queue = ann.attach("PriorityQueue", "queue", 0, False)
+    queue.offer(b"number", 1, 1)
+    offer = ann.last
+    queue.get(False)
+    queue.put(False, b"text", "a")
+    with pytest.raises(RuntimeError, match="undone"):
+        ann.withdraw(offer, undo=True)
+    assert queue.get(False) == b"text"
+
+
+def test_a_party_that_leaves_breaks_nothing_and_one_that_dies_does() -> None:
+    ann = client()
+    barrier = ann.attach("Barrier", "barrier", 3)
+    first, second = barrier.parked("meet", 1), barrier.parked("meet", 2)
+    assert first.withdraw() is False
+    third = barrier.parked("wait", False, 3)
+    assert [barrier.meet(4), second.outcome(), third.outcome()] == [(2, False), (0, False), (1, False)]
+    bob = ann.bench.open()
+    bob.attach("Barrier", "barrier", 3).parked("meet", 1)
+    bob.close()
+    assert barrier.state() == (3, 0, True)

@@ -1,0 +1,156 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a session keeps: only while it alone knows it, and nobody hears of it what only the keeper knows."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import LockLost
+from dthreading.wire.messages import Call, Recall
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.replicas.machine.harness import Bench, Client
+
+TOKEN = 77
+
+
+@pytest.fixture
+def bench() -> Bench:
+    machine = Machine()
+    machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
+    return Bench(machine)
+
+
+def test_a_lock_is_kept_only_by_who_alone_knows_it(ann: Client, bob: Client) -> None:
+    """Sessions count, not their attachments."""
+    lock, _, other = ann.attach("Lock", "a"), ann.attach("Lock", "a"), bob.attach("Lock", "a")
+    assert lock.keep(TOKEN) is False
+    other.detach()
+    assert lock.keep(TOKEN) > 0
+
+
+def test_who_comes_while_the_keeper_waits_for_his_turn_prevents_it(ann: Client, bob: Client) -> None:
+    lock = ann.attach("Lock", "a")
+    fence = lock.acquire(True, 1)
+    keeping = lock.parked("keep", TOKEN)
+    other = bob.attach("Lock", "a")
+    lock.release(fence)
+    assert (keeping.outcome(), other.locked()) == (False, False)
+
+
+def test_it_is_not_kept_while_somebody_waits_to_be_notified(ann: Client) -> None:
+    """So the keeper's `notify` has nothing to do."""
+    lock, told = ann.attach("Lock", "a"), ann.attach("Condition", "c", "n", "a", "Lock")
+    fence = lock.acquire(True, 1)
+    keeping = lock.parked("keep", TOKEN)
+    told.parked("wait", lock.number, 1, fence)
+    assert (keeping.outcome(), lock.keep(TOKEN)) == (False, False)
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+@pytest.mark.parametrize("inside", [0, 5])
+def test_calls_wait_for_the_keepers_word(bench: Bench, ann: Client, bob: Client, kind: str, inside: int) -> None:
+    """Then they happen in their order: a try, a wait whose time is up, and a read all find a free lock free."""
+    lock = ann.attach(kind, "a")
+    fence = lock.keep(TOKEN)
+    other = bob.attach(kind, "a")
+    assert not bench.machine.is_read(Call(bob.id, 9, 1, other.number, "locked", (), False))
+    read, late, tried = other.parked("locked"), other.parked("acquire", True, 1), other.parked("acquire", False, 2)
+    late.withdraw()
+    assert ann.heard.count(Recall(TOKEN)) == 1
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert Recall(TOKEN) in bench.machine.answers(ann.id)
+    lock.give_back(TOKEN, inside)
+    assert (read.outcome(), bool(late.outcome()), tried.outcome()) == (bool(inside), not inside, False)
+    assert other.holder() == ((ann.id, inside, fence, 1) if inside else (bob.id, 1, fence + 1, 1))
+
+
+def test_the_keepers_end_frees_it(bench: Bench, ann: Client, bob: Client) -> None:
+    fence = ann.attach("Lock", "a").keep(TOKEN)
+    other = bob.attach("Lock", "a")
+    released, tried = other.parked("release", fence), other.parked("acquire", False, 1)
+    bench.expire(ann)
+    with pytest.raises(LockLost):
+        released.outcome()
+    assert tried.outcome() > fence
+
+
+def test_only_the_present_keeping_is_given_back(bench: Bench, ann: Client, bob: Client) -> None:
+    lock = ann.attach("Lock", "a")
+    lock.keep(TOKEN)
+    lock.give_back(TOKEN - 1, 0)
+    bob.attach("Lock", "a").give_back(TOKEN, 0)
+    assert bench.object("a").summary()["kept"]
+
+
+def test_an_undone_keep_frees_it(ann: Client) -> None:
+    lock = ann.attach("RLock", "a")
+    lock.keep(TOKEN)
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        ann.withdraw(ann.last, undo=True)
+    assert lock.locked() is False
+
+
+def test_the_keeper_of_a_deleted_lock_is_told(bench: Bench, ann: Client) -> None:
+    ann.attach("Lock", "a").keep(TOKEN)
+    bench.do(log_commands.Delete("n", "a"))
+    assert Recall(TOKEN) in ann.heard
+
+
+# --- semaphores
+
+
+def test_a_semaphore_is_kept_once_all_permits_are_free_and_holds_nobody_up_till_then(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "a", 2)
+    permits.acquire(True)
+    keeping = permits.parked("keep", TOKEN)
+    assert (permits.acquire(False), permits.release(1), permits.value()) == (True, None, 1)
+    permits.release(1)
+    assert keeping.outcome() == TOKEN
+
+
+def test_who_waits_behind_the_keeper_prevents_it(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "a", 2)
+    permits.acquire(True), permits.acquire(True)
+    keeping, waiting = permits.parked("keep", TOKEN), permits.parked("acquire", True)
+    permits.release(1)
+    assert (keeping.outcome(), waiting.outcome()) == (False, True)
+
+
+def test_a_counter_is_not_kept(ann: Client) -> None:
+    """Its permits would have to outlive the keeper."""
+    none, more = ann.attach("Semaphore", "none", 0), ann.attach("Semaphore", "more", 1)
+    more.acquire(True)
+    keeping = more.parked("keep", TOKEN)
+    more.release(2)
+    assert (none.keep(TOKEN), keeping.outcome(), more.keep(TOKEN)) == (False, False, False)
+
+
+@pytest.mark.parametrize("held", [0, 1, 3])
+def test_the_permits_that_a_keeper_says_to_hold_end_with_it(bench: Bench, ann: Client, bob: Client, held: int) -> None:
+    permits = ann.attach("BoundedSemaphore", "a", 3)
+    permits.keep(TOKEN)
+    other = bob.attach("BoundedSemaphore", "a", 3)
+    read = other.parked("value")
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert Recall(TOKEN) in bench.machine.answers(ann.id)
+    permits.give_back(TOKEN, held)
+    assert read.outcome() == 3 - held
+    bench.expire(ann)
+    assert other.value() == 3
+
+
+def test_the_keepers_end_frees_all_permits(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Semaphore", "a", 3).keep(TOKEN)
+    other = bob.attach("Semaphore", "a", 3)
+    tried = other.parked("acquire", False)
+    bench.expire(ann)
+    assert (tried.outcome(), other.value()) == (True, 2)
+
+
+def test_a_release_of_a_kept_semaphore_is_not_answered_early(bench: Bench, ann: Client) -> None:
+    """The keeper has all permits by the state, and this may be one too many."""
+    permits = ann.attach("BoundedSemaphore", "a", 3)
+    permits.keep(TOKEN)
+    assert bench.machine.predict_answer(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None

@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Large items: each goes to one getter, whole, or back to its queue; and no part of one is left behind."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from queue import Empty, Full
+
+import pytest
+
+from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
+from dthreading.wire.limits import PART_BYTES
+from dthreading.wire.vouchers import voucher_of
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
+from tests.replicas.machine.harness import Bench, Handle
+from tests.replicas.machine.random_log import check
+
+
+def bench_of(version: int) -> Bench:
+    bench = Bench()
+    bench.machine.set_limits(Limits(machine_version=version).to_settings())
+    bench.leads()
+    return bench
+
+
+def send(queue: Handle, number: int) -> bytes:
+    voucher = voucher_of(b"%016d" % number)
+    for index in range(2):
+        queue.add_part(voucher, index, b"%d of %s" % (index, voucher))
+    return voucher
+
+
+def test_it_has_arrived_when_its_getter_says_so_and_not_with_its_voucher() -> None:
+    bench = bench_of(3)
+    ann, bob, cid = (bench.open().attach("Queue", "q", 0, False) for _ in range(3))
+    voucher = send(ann, 1)
+    ann.put(True, voucher)
+    ann.client.close()
+    assert bob.get(False) == voucher
+    bob.client.acknowledge(bob.client.last)
+    with pytest.raises(LockLost):
+        cid.part(voucher, 0)
+    bench.expire(bob.client)
+    assert cid.get(False) == voucher
+    assert [cid.part(voucher, index) for index in range(3)] == [b"0 of " + voucher, b"1 of " + voucher, None]
+    cid.arrived(voucher)
+    cid.task_done()
+    assert bench.object("q").is_initial()
+
+
+@pytest.mark.parametrize("redelivers", [False, True])
+def test_no_task_done_is_about_an_item_that_is_still_being_fetched(redelivers: bool) -> None:
+    """Though it is the session's oldest, and whoever says so has taken nothing: a callback of a pool, say."""
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, redelivers)
+    queue.put(True, voucher := send(queue, 1))
+    queue.put(True, b"small")
+    assert [queue.get(False, 1), queue.get(False, 2)] == [voucher, b"small"]
+    queue.task_done(3)
+    assert queue.part(voucher, 0) == b"0 of " + voucher
+    queue.give_up(voucher)
+    assert queue.get(False) == voucher
+
+
+def test_nor_where_the_task_was_another_sessions() -> None:
+    bench = bench_of(3)
+    ann, bob = (bench.open().attach("Queue", "q", 0, True) for _ in range(2))
+    ann.put(True, b"small")
+    ann.put(True, voucher := send(ann, 1))
+    assert [ann.get(False), bob.get(False, 1)] == [b"small", voucher]
+    bob.task_done(2)
+    assert bob.part(voucher, 0) == b"0 of " + voucher
+
+
+def test_what_is_refused() -> None:
+    queue = bench_of(3).open().attach("SimpleQueue", "q")
+    with pytest.raises(OutcomeUnknown, match="was not put"):
+        queue.put(False, voucher_of(bytes(16)))
+    with pytest.raises(LimitExceeded):
+        queue.add_part(voucher_of(bytes(16)), 0, bytes(PART_BYTES + 1))
+    with pytest.raises(TypeError, match="has no operation"):
+        send(bench_of(2).open().attach("SimpleQueue", "q"), 1)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_at_random(seed: int) -> None:
+    """Any step of any put or get, with ends of sessions, interrupts and snapshots between them."""
+    luck, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
+    kind = luck.choice(("Queue", "LifoQueue", "PriorityQueue"))
+    users = [bench.open().attach(kind, "q", 2, redelivers) for _ in range(3)]
+    vouchers, arrived = [send(users[0], 0)], []
+    for step in range(1, 200):
+        at, voucher = luck.randrange(3), luck.choice(vouchers[-4:])
+        user = users[at]
+        with suppress(Empty, Full, RuntimeError, ShutDown, ValueError):
+            match luck.choice("ssppoggguaaadec" + "x" * (seed % 4 > 1 and step > 150)):
+                case "s":
+                    vouchers.append(send(user, step))
+                case "p":
+                    user.put(luck.random() < 0.3, voucher)
+                case "o":
+                    user.offer(voucher, None, 0)
+                    user.client.withdraw(user.client.last, undo=True)
+                case "g":
+                    user.get(luck.random() < 0.3)
+                    if luck.random() < 0.2:
+                        user.client.withdraw(user.client.last, undo=True)
+                case "u":
+                    user.give_up(voucher)
+                case "a":
+                    assert user.part(voucher, 1) == b"1 of " + voucher
+                    user.arrived(voucher)
+                    arrived.append(voucher)
+                case "d" if redelivers or arrived:
+                    user.task_done()
+                case "e":
+                    bench.expire(user.client)
+                    users[at] = bench.open().attach(kind, "q", 2, redelivers)
+                case "c":
+                    dumped = bench.machine.dump()
+                    bench.machine = Machine.restore([dumped])
+                    assert bench.machine.dump() == dumped
+                case "x":
+                    user.shutdown(True)
+        check(bench.machine)
+    assert redelivers or len(set(arrived)) == len(arrived)
+    last = bench.open().attach(kind, "q", 2, redelivers)
+    for user in users:
+        bench.expire(user.client)
+    while last.qsize():
+        voucher = last.get(False)
+        assert last.part(voucher, 0) == b"0 of " + voucher
+        last.arrived(voucher)
+        with suppress(ValueError):
+            last.task_done()
+    left = bench.object("q")
+    assert set(left.large_items) == {item for _, _, item, _ in left.deliveries.kept()}, (
+        "those whose tasks count as done"
+    )
+    assert left.large_items or left.usage.bytes == 0

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ReadWriteLock in the replicated state, where no simulated world comes to it. (Its order: tests/faults/sim.)"""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import LimitExceeded, LockLost
+from replicas.objects.kinds import read_write_lock
+from tests.replicas.objects.kinds.test_asyncio_operations import client
+
+READS, WRITES = False, True
+
+
+def test_below_its_version_it_is_refused_in_the_words_of_replicas_that_lack_it() -> None:
+    with pytest.raises(TypeError, match=r"^'ReadWriteLock' is no kind of object that these replicas know$"):
+        client(2).attach("ReadWriteLock", "x").state()
+
+
+def test_a_session_ends_no_hold_but_its_own() -> None:
+    ann = client()
+    fence = ann.attach("ReadWriteLock", "x").acquire(True, 1, WRITES)
+    with pytest.raises(LockLost):
+        ann.bench.open().attach("ReadWriteLock", "x").release(fence)
+
+
+def test_a_session_has_only_so_many_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(read_write_lock, "HOLDS_MAX", 2)
+    ann = client()
+    lock = ann.attach("ReadWriteLock", "x")
+    assert lock.acquire(True, 1, READS) < lock.acquire(True, 2, READS)
+    with pytest.raises(LimitExceeded, match="HOLDS_MAX"):
+        lock.acquire(True, 3, READS)
+    assert ann.bench.open().attach("ReadWriteLock", "x").acquire(False, 1, READS)
+
+
+def test_a_reader_waits_for_the_writer_ahead_and_that_for_all_inside() -> None:
+    ann = client()
+    lock = ann.attach("ReadWriteLock", "x")
+    fences = [lock.acquire(True, thread, READS) for thread in (1, 2)]
+    for thread, writes in (3, WRITES), (4, READS), (5, READS):
+        lock.parked("acquire", True, thread, writes)
+    known = ann.bench.object("x")
+
+    def blockers() -> list[list[int]]:
+        return [[thread for _, thread in known.blockers(waiter).threads] for waiter in known.waiting]
+
+    assert blockers() == [[1, 2], [3], [3]]
+    for fence in fences:
+        lock.release(fence)
+    assert blockers() == [[3], [3]]

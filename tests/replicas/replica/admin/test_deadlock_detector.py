@@ -1,0 +1,264 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Deadlocks as replicas find them, with clients that are played by hand: what is one, who is told, and at what cost."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading._system.nonces import marked
+from dthreading.wire import codec
+from dthreading.wire import messages as wire
+from dthreading.wire.admin.problems import Kind, worries_of
+from dthreading.wire.auth.rights import Rights
+from replicas.machine import wait_graph
+from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.replica.admin import deadlock_detector
+from replicas.replica.peer_messages import Blocked
+from tests.replicas.replica.harness import Group
+
+HOUR_MS = 3_600_000
+
+
+class Client:
+    """Each thread has a call slot of its own number, and says of every call that waits that it has no timeout."""
+
+    def __init__(self, group: Group, at: int, namespace: str = "test", *, old: bool = False) -> None:
+        self.group, self.at, self.namespace = group, at, namespace
+        self.connection = len(group.said) + 1
+        nonce = self.connection.to_bytes(8) * 2
+        self.say(wire.Open(nonce if old else marked(nonce, 0, 0), HOUR_MS, namespace, f"program {self.connection}"))
+        self.session = self.heard(wire.Opened)[0].session
+        self.handles: dict[str, int] = {}
+        self.numbers: dict[int, int] = {}
+        self.taken: dict[str, list[int]] = {}
+        self.place = f"{namespace}.py:7"
+        self.raises = True
+        self._answered = 0
+
+    def say(self, message: Any) -> None:
+        self.group.say(self.at, self.connection, message)
+
+    def heard(self, kind: type) -> list[Any]:
+        return [message for message in self.group.said[self.connection] if type(message) is kind]
+
+    def call(self, thread: int, name: str, operation: str, *arguments: Any) -> wire.Call:
+        """`name` is "namespace/name"; one that is a number is a semaphore with so many permits."""
+        if name not in self.handles:
+            self.handles[name] = handle = len(self.handles) + 1
+            namespace, _, own = name.rpartition("/")
+            kind = ("Semaphore", (int(own),)) if own.isdigit() else ("Lock", ())
+            self.say(wire.Attach(self.session, handle, namespace or "test", own, *kind, 0, True))
+        self.numbers[thread] = number = self.numbers.get(thread, 0) + 1
+        return wire.Call(self.session, thread, number, self.handles[name], operation, arguments, False)
+
+    def takes(self, *names: str, thread: int = 1) -> None:
+        """One after the other; for the last it may have to wait."""
+        for name in names:
+            answers = len(self.heard(wire.Reply))
+            self.say(self.call(thread, name, "acquire", True, thread))
+            self.taken.setdefault(name, []).extend([thread] * (len(self.heard(wire.Reply)) - answers))
+
+    def answer(self) -> None:
+        """Every probe that has come."""
+        for probe in self.heard(wire.Probe)[self._answered :]:
+            self._answered += 1
+            takers = tuple((number, thread, 1) for number, _, name in probe.objects for thread in self.taken[name])
+            threads = dict.fromkeys((*probe.threads, *(thread for _, thread, _ in takers)))
+            waits = [wire.Wait(one, one, self.numbers[one], False, self.raises, (self.place,)) for one in threads]
+            self.say(wire.Waits(self.session, tuple(waits), takers))
+
+
+def look(group: Group, *clients: Client, seconds: int = 3) -> None:
+    for _ in range(10 * seconds):
+        group.pass_ms(100)
+        for client in clients:
+            client.answer()
+
+
+def sizes(group: Group) -> list[list[int]]:
+    """Of the deadlocks that each replica shows."""
+    return [[one["size"] for one in replica.status()["deadlocks"]] for replica in group.replicas.values()]
+
+
+def crossed(first: Client, second: Client, a: str = "a", b: str = "b") -> None:
+    first.takes(a)
+    second.takes(b)
+    first.takes(b)
+    second.takes(a)
+
+
+@pytest.fixture
+def group() -> Group:
+    made = Group(version=MACHINE_VERSION)
+    made.leader()
+    return made
+
+
+def test_all_replicas_find_it_and_each_client_is_told_once(group: Group) -> None:
+    """Who only waits behind it is not in it."""
+    first, second, behind = Client(group, 2), Client(group, 3), Client(group, 1)
+    crossed(first, second)
+    behind.takes("c", "a")
+    behind.takes("c", thread=2)
+    look(group, first, second, behind, seconds=10)
+    assert sizes(group) == [[2]] * 3
+    assert [replica.deadlocks.count for replica in group.replicas.values()] == [1] * 3
+    (older,), (younger,) = first.heard(wire.Deadlocked), second.heard(wire.Deadlocked)
+    assert (older.raising, younger.raising) == ((), ((1, 2),))
+    assert older.text.splitlines() == [
+        "2 threads or tasks wait for each other",
+        f"(a) program 1 (session {first.session}) waits in Lock.acquire of 'b' for (b)",
+        "    at test.py:7",
+        f"(b) program 2 (session {second.session}) waits in Lock.acquire of 'a' for (a)",
+        "    at test.py:7",
+    ]
+    assert behind.heard(wire.Probe)
+    assert not behind.heard(wire.Deadlocked)
+    (worry,) = worries_of({**group.replicas[1].status(), "cluster": "test", "address": "r1"}, 0.0)
+    assert worry.kind is Kind.DEADLOCK
+    assert "of 'b' for (b) at test.py:7" in worry.text
+
+
+def test_the_youngest_of_those_raises_who_want_to(group: Group) -> None:
+    first, second = Client(group, 1), Client(group, 2)
+    second.raises = False
+    crossed(first, second)
+    look(group, first, second)
+    assert [word.raising for client in (first, second) for word in client.heard(wire.Deadlocked)] == [((1, 2),), ()]
+
+
+def test_one_that_is_over_is_not_shown_though_all_in_it_still_wait(group: Group) -> None:
+    """A third has released a Lock, and a fourth has it now. No look is needed for that."""
+    first, second, other = Client(group, 1), Client(group, 1), Client(group, 1)
+    first.takes("a")
+    second.takes("b")
+    other.takes("a")
+    first.takes("b")
+    second.takes("a")
+    look(group, first, second)
+    assert sizes(group)[0] == [2]
+    other.say(other.call(2, "a", "release", None))
+    assert sizes(group)[0] == []
+
+
+def test_a_replica_that_is_cut_off_stops_showing_it(group: Group) -> None:
+    """It cannot know whether it is over, whatever its clients say."""
+    first, second = Client(group, 3), Client(group, 3)
+    crossed(first, second)
+    look(group, first, second)
+    assert sizes(group)[2] == [2]
+    group.isolate(3)
+    look(group, first, second, seconds=6)
+    assert sizes(group) == [[]] * 3
+
+
+def test_a_semaphore_is_in_one_only_with_all_its_holders(group: Group) -> None:
+    wants, first, second = Client(group, 1), Client(group, 2), Client(group, 3)
+    wants.takes("a")
+    first.takes("2", "a")
+    second.takes("2")
+    wants.takes("2")
+    look(group, wants, first, second)
+    assert sizes(group) == [[]] * 3
+    second.takes("a")
+    look(group, wants, first, second)
+    assert sizes(group) == [[3]] * 3
+
+
+def test_a_circle_that_would_go_on_once_another_deadlock_has_ended_is_none(group: Group) -> None:
+    """One permit is with a thread that waits for itself: that one alone is to raise."""
+    wants, first, second = Client(group, 1), Client(group, 1), Client(group, 1)
+    wants.takes("a")
+    first.takes("2", "a")
+    second.takes("2", "b", "b")
+    wants.takes("2")
+    look(group, wants, first, second)
+    assert sizes(group) == [[1]] * 3
+
+
+def test_nobody_is_told_of_namespaces_that_are_not_his(group: Group) -> None:
+    """Neither of a program there, nor of an object."""
+    group.replicas[1].set_client_rights(1, Rights("client", ("test",), "the grant 7"))
+    limited, foreign, near = Client(group, 1), Client(group, 2, "billing"), Client(group, 3)
+    for client, name in ((limited, "a"), (foreign, "billing/secret"), (near, "c")):
+        client.takes(name)
+    for client, name in ((limited, "c"), (foreign, "a"), (near, "billing/secret")):
+        client.takes(name)
+    look(group, limited, foreign, near)
+    assert limited.heard(wire.Deadlocked)[0].text.splitlines()[1:] == [
+        f"(a) program 1 (session {limited.session}) waits in Lock.acquire of 'c' for (c)",
+        "    at test.py:7",
+        "(b) one of another namespace waits for (a)",
+        "(c) one of another namespace waits for (b)",
+    ]
+    assert "'secret'" in near.heard(wire.Deadlocked)[0].text
+
+
+def test_what_a_client_says_begins_no_line_and_has_a_limit(group: Group) -> None:
+    client = Client(group, 1)
+    client.place = "x" * 100_000 + "\nERROR all is lost"
+    client.takes("a", "a")
+    look(group, client)
+    (word,) = client.heard(wire.Deadlocked)
+    assert len(word.text.splitlines()) == 3
+    assert len(word.text) < 500
+
+
+def test_old_clients_hear_no_new_word(group: Group) -> None:
+    old, new = Client(group, 1, old=True), Client(group, 1)
+    crossed(old, new)
+    look(group, old, new)
+    assert {type(message) for message in group.said[old.connection]} <= {wire.Opened, wire.Reply, wire.Leader}
+
+
+def test_nor_do_replicas_that_may_be_old() -> None:
+    """Each finds those among its own clients."""
+    group = Group()
+    group.leader()
+    first, second = Client(group, 2), Client(group, 2)
+    crossed(first, second)
+    look(group, first, second)
+    assert sizes(group) == [[], [2], []]
+    assert not any(type(message) is Blocked for output in group.outputs[2] for _, message in output.send_now)
+
+
+def test_a_line_that_moves_asks_nobody(group: Group) -> None:
+    client = Client(group, 1)
+    for thread in range(1, 30):
+        client.takes("a", thread=thread)
+    for _ in range(20):
+        client.say(client.call(0, "a", "release", None))
+        group.pass_ms(deadlock_detector.LOOK_MS // 2)
+    assert not client.heard(wire.Probe)
+
+
+def test_a_crowd_behind_it_costs_nothing_and_many_are_found_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Counted in looks at waiters: none for who merely stands in line, and a bounded number in each turn."""
+    group = Group(1, version=MACHINE_VERSION)
+    replica = group.replicas[group.leader()]
+    many, crowd = Client(group, 1), Client(group, 1)
+    for thread in range(1, 1001):
+        many.takes(f"own {thread}", f"own {thread}", thread=thread)
+    for thread in range(1, 20_001):
+        call = crowd.call(thread, "own 1", "acquire", True, thread)
+        replica.on_client_message(crowd.connection, call, codec.encode(call))
+    group.settle()
+    looks = [0]
+
+    def counted(waiter: Any, blockers_of: Any = wait_graph.blockers_of) -> Any:
+        assert waiter.session != crowd.session
+        looks[-1] += 1
+        return blockers_of(waiter)
+
+    for module in (wait_graph, deadlock_detector):
+        monkeypatch.setattr(module, "blockers_of", counted)
+    monkeypatch.setattr(deadlock_detector, "SLICE", 200)
+    while len(many.heard(wire.Deadlocked)) < 1000:
+        assert len(looks) < 3000, "some are never found"
+        looks.append(0)
+        group.pass_ms(20)
+        many.answer()
+    assert replica.status()["waiting"] == 21_000
+    assert max(looks) <= 2 * 200

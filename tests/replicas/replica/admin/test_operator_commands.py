@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An operator looks who has a lock, and takes it from him: that very hold, once, and nothing else."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ProtocolError
+from dthreading.wire import messages as wire
+from replicas.objects.kinds.lock import Ownable
+from tests.replicas.replica.harness import TTL_MS, Group
+
+HOLDER, FOLLOWER, OPERATOR = 1, 2, 9
+
+
+def holder(group: Group, number: int, connection: int, kind: str) -> tuple[int, int]:
+    """A client that asks for the lock, twice if it may: its session, and what it has heard."""
+    session = group.open(number, connection)
+    group.attach(number, connection, session, kind)
+    for call in range(1, 3 if kind == "RLock" else 2):
+        group.say(number, connection, wire.Call(session, call, 1, 1, "acquire", (True, 7), False))
+    return session, len(group.replies(connection))
+
+
+def lock(group: Group, number: int) -> Ownable:
+    found = group.replicas[number].machine.registry.find("test", "x")
+    assert isinstance(found, Ownable)
+    return found
+
+
+def answers(group: Group) -> dict[int, object]:
+    return {message.number: message.value for message in group.said.get(OPERATOR, []) if type(message) is wire.Answer}
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
+    """Asked twice at once, of another replica than its holder uses. Whoever is next has it, and keeps it."""
+    group = Group()
+    leader = group.leader()
+    asked = next(number for number in group.replicas if number != leader)
+    first, _ = holder(group, leader, HOLDER, kind)
+    second, heard = holder(group, leader, FOLLOWER, kind)
+    assert heard == 0
+    fence = lock(group, leader).fence
+    for number in 1, 2:
+        query = wire.Query(number, "release", ("test", "x", fence, "somebody"))
+        group.replicas[asked].on_client_message(OPERATOR, query, b"")
+    group.settle()
+    assert answers(group) == {1: True, 2: True}
+    group.pass_ms(500)  # a follower hears of the last one with the next heartbeat
+    assert [lock(group, number).owner for number in group.replicas] == [second] * 3
+    group.say(asked, OPERATOR, wire.Query(3, "release", ("test", "x", fence, "somebody")))
+    assert answers(group)[3] is True, "that hold is no more"
+    assert lock(group, asked).owner == second
+
+    arguments = (fence,) if kind == "Lock" else (fence, 7)
+    group.say(leader, HOLDER, wire.Call(first, 5, 1, 1, "release", arguments, False))
+    refused = group.replies(HOLDER)[-1]
+    assert (refused.call_slot, refused.status, refused.value[0]) == (5, wire.Status.ERROR, "lock_lost")
+    said = [notice for outputs in group.outputs.values() for output in outputs for notice in output.notices]
+    assert said.count(f"the lock 'x' of 'test' was taken from session {first} (fence {fence}) by force: somebody") == 3
+
+
+def test_an_older_hold_is_taken_from_a_session_after_a_newer_one() -> None:
+    """What is said for a session has numbers that grow, whatever the fences are."""
+    group = Group()
+    leader = group.leader()
+    session, _ = holder(group, leader, HOLDER, "Lock")
+    group.say(leader, HOLDER, wire.Attach(session, 2, "test", "y", "Lock", (), wire.Lifetime.NAMED.value, True))
+    group.say(leader, HOLDER, wire.Call(session, 2, 1, 2, "acquire", (True, 7), False))
+    older, newer = (reply.value for reply in group.replies(HOLDER))
+    group.say(leader, OPERATOR, wire.Query(1, "release", ("test", "y", newer, "somebody")))
+    group.say(leader, OPERATOR, wire.Query(2, "release", ("test", "x", older, "somebody")))
+    assert answers(group) == {1: True, 2: True}
+
+
+@pytest.mark.parametrize(
+    "words", [("x",), ("test", "x", 0, "me"), ("test", "x", 2**63, "me"), ("test", "x", 1, "m" * 9999)]
+)
+def test_what_nobody_honest_asks_does_not_come_into_the_log(words: tuple[object, ...]) -> None:
+    group = Group()
+    leader = group.leader()
+    with pytest.raises(ProtocolError):
+        group.replicas[leader].on_client_message(OPERATOR, wire.Query(1, "release", words), b"")
+
+
+def test_who_has_no_way_to_speak_of_the_lock_keeps_it() -> None:
+    """Its program has dropped the lock while it held it."""
+    group = Group()
+    leader = group.leader()
+    session, _ = holder(group, leader, HOLDER, "Lock")
+    fence = lock(group, leader).fence
+    group.say(leader, HOLDER, wire.Detach(session, 1))
+    group.say(leader, OPERATOR, wire.Query(1, "release", ("test", "x", fence, "somebody")))
+    assert answers(group) == {1: False}
+    assert lock(group, leader).owner == session
+    group.say(leader, OPERATOR, wire.Query(2, "end", (session, "somebody")))
+    assert answers(group)[2] is True
+    assert wire.Ended(session) in group.said[HOLDER]
+
+
+def test_a_leader_says_for_how_long_and_who_has_gone_silent() -> None:
+    """The holder says nothing more; he who waits does, and is there for as long."""
+    group = Group()
+    leader = group.leader()
+    group.pass_ms(1_100)  # what was there before the first look may be older
+    holder(group, leader, HOLDER, "Lock")
+    second, _ = holder(group, leader, FOLLOWER, "Lock")
+    for beat in range(1, 7):
+        group.pass_ms(1_000)
+        group.say(leader, FOLLOWER, wire.Keepalive(second, beat))
+    group.say(leader, OPERATOR, wire.Query(1, "locks", ("x",)))
+    (known,) = answers(group)[1]
+    (has,), (waits,) = known["holders"], known["waiters"]
+    assert 5 <= has["for_s"] <= 6 >= waits["for_s"] >= 5
+    assert 3 <= has["lease_left_s"] <= TTL_MS / 1000 - 5
+    assert "lease_left_s" not in waits
+    assert "or_longer" not in waits

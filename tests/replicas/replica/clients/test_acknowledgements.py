@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""That an item has arrived: known to the group before it matters, and at the cost of no entry where a call says it."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.replica.clients.acknowledgements import HOLD_MS
+from tests.replicas.replica.harness import TTL_MS, Group
+
+
+@pytest.fixture(params=["leader", "follower"])
+def here(request: pytest.FixtureRequest) -> tuple[Group, int, int]:
+    """A group, a replica of it, and the session of a client there that has taken the one item of a queue."""
+    group = Group()
+    leader = group.leader()
+    number = leader if request.param == "leader" else next(one for one in group.replicas if one != leader)
+    session = group.open(number, 7)
+    group.attach(number, 7, session, "SimpleQueue")
+    group.say(number, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
+    group.say(number, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
+    assert group.replies(7)[-1].value == b"item"
+    return group, number, session
+
+
+def items(group: Group) -> int:
+    """How many are in the queue, once the session has ended."""
+    group.pass_ms(TTL_MS + 1_000, step_ms=100)
+    machine = group.replicas[group.leader()].machine
+    assert not machine.sessions
+    return sum(queue.summary()["size"] for queue in machine.registry.objects.values())
+
+
+def applied(group: Group) -> int:
+    return group.replicas[group.leader()].machine.applied
+
+
+@pytest.mark.parametrize("said", [True, False])
+def test_an_item_that_has_arrived_does_not_come_back(here: tuple[Group, int, int], said: bool) -> None:
+    """Its taker's process ends at once, and says no more. Who never says so, as a released client, is served as before:
+    the item may not have arrived, so it comes back.
+    """
+    group, number, session = here
+    if said:
+        group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.replicas[number].client_gone(7)
+    group.settle()
+    assert items(group) == (0 if said else 1)
+
+
+def test_it_is_known_a_moment_later_whatever_becomes_of_the_connection(here: tuple[Group, int, int]) -> None:
+    group, number, session = here
+    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.pass_ms(2 * HOLD_MS + 40)
+    group.isolate(number)
+    group.pass_ms(3_000)
+    assert items(group) == 0
+
+
+@pytest.mark.parametrize("last", ["Close", "CloseAtEnd", "Keepalive"])
+def test_it_is_said_before_what_needs_it(here: tuple[Group, int, int], last: str) -> None:
+    """The end of a session gives back what has not arrived; behind a keepalive the client forgets what it said."""
+    group, number, session = here
+    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.say(number, 7, wire.Keepalive(session, 1) if last == "Keepalive" else getattr(wire, last)(session))
+    if last == "CloseAtEnd":
+        group.replicas[number].client_gone(7)
+    group.settle()
+    machine = group.replicas[number].machine
+    assert machine.unacknowledged(session, {0: 1}) == ()
+    assert items(group) == 0
+
+
+def test_the_next_call_on_the_call_slot_says_it_and_the_log_has_no_entry_more(here: tuple[Group, int, int]) -> None:
+    group, number, session = here
+    before = applied(group)
+    for turn in range(2, 12):
+        group.say(number, 7, wire.Acknowledge(session, ((0, turn - 1),)))
+        group.say(number, 7, wire.Call(session, 0, turn, 1, "put", (False, b"item", None, 1), False))
+    group.pass_ms(2 * HOLD_MS + 40)
+    assert applied(group) == before + 10
+
+
+def test_many_of_one_client_are_one_entry(here: tuple[Group, int, int]) -> None:
+    group, number, session = here
+    for call_slot in range(2, 12):
+        group.say(number, 7, wire.Call(session, call_slot, 1, 1, "put", (False, b"item", None, 1), False))
+        group.say(number, 7, wire.Call(session, call_slot, 2, 1, "get", (False, 1), False))
+    before = applied(group)
+    for call_slot in range(2, 12):
+        group.say(number, 7, wire.Acknowledge(session, ((call_slot, 2),)))
+    group.pass_ms(2 * HOLD_MS + 40)
+    assert applied(group) == before + 1
+    assert group.replicas[number].machine.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()
+
+
+def test_who_is_interrupted_behind_that_word_gives_the_item_back(here: tuple[Group, int, int]) -> None:
+    """Ctrl-C, between the word and the line that uses the item."""
+    group, number, session = here
+    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.say(number, 7, wire.Withdraw(session, 0, 1, True))
+    group.pass_ms(2 * HOLD_MS + 40)
+    heard = len(group.replies(7))
+    group.say(number, 7, wire.Withdraw(session, 0, 1, True))
+    group.pass_ms(40)
+    assert len(group.replies(7)) > heard, "who missed the answer hears it again"
+    assert items(group) == 1

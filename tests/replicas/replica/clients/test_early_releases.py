@@ -1,0 +1,310 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A release is answered once the leader has put it in its order, and waits a moment for another command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire import codec
+from dthreading.wire import messages as wire
+from dthreading.wire.messages import Reply, Status
+from replicas.paxos.messages import Accept
+from replicas.replica import core
+from replicas.replica.clients.early_releases import HOLD_MS, LATE_MS
+from tests.replicas.replica.harness import Group
+
+ANN, BOB = 7, 8
+
+
+class Two(Group):
+    """Ann holds "x" at the leader; Bob is attached to it, at the leader or at a follower."""
+
+    def __init__(self, kind: str = "Lock", *arguments: Any, bob_follows: bool = False) -> None:
+        super().__init__()
+        self.chief = self.leader()
+        self.core = self.replicas[self.chief]
+        self.at = {ANN: self.chief, BOB: self.chief % 3 + 1 if bob_follows else self.chief}
+        self.sessions = {who: self.open(at, who) for who, at in self.at.items()}
+        self.call_slots = 0
+        for who, at in self.at.items():
+            self.attach(at, who, self.sessions[who], kind, *arguments)
+        (granted,) = self.call(ANN, "acquire", True, 1)
+        self.fence = granted[1][0] if kind == "RLock" else granted[1]
+
+    def words(self, who: int, operation: str, *arguments: Any, tell: bool = False, handle: int = 1) -> wire.Call:
+        self.call_slots += 1
+        return wire.Call(self.sessions[who], self.call_slots, 1, handle, operation, arguments, tell)
+
+    def call(self, who: int, operation: str, *arguments: Any, **more: Any) -> list[tuple[int, Any]]:
+        """What is heard of it while no time passes."""
+        call = self.words(who, operation, *arguments, **more)
+        self.say(self.at[who], who, call)
+        return self.heard(who, call.call_slot)
+
+    def heard(self, who: int, call_slot: int) -> list[tuple[int, Any]]:
+        return [(reply.status, reply.value) for reply in self.replies(who) if reply.call_slot == call_slot]
+
+    def release(self) -> list[tuple[int, Any]]:
+        return self.call(ANN, "release", self.fence, tell=True)
+
+    def syncs(self) -> int:
+        return sum(output.batch > 0 for output in self.outputs[self.chief])
+
+
+EARLY, DONE = (Status.PARKED, (None,)), (Status.OK, None)
+
+
+def test_it_shares_the_sync_of_the_next_command() -> None:
+    two = Two()
+    before = two.syncs()
+    assert two.release() == [EARLY]
+    assert two.syncs() == before
+    assert two.call(ANN, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
+    assert two.heard(ANN, two.call_slots - 1) == [EARLY, DONE]
+    assert two.syncs() == before + 1
+
+
+def test_alone_it_goes_after_a_moment() -> None:
+    two = Two()
+    two.release()
+    assert two.core.wake_ms == two.now_ms + HOLD_MS
+    assert not two.core.wants_turn
+    two.pass_ms(HOLD_MS - 1, step_ms=1)
+    assert two.heard(ANN, two.call_slots) == [EARLY]
+    two.pass_ms(1, step_ms=1)
+    assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
+
+
+def test_further_releases_do_not_put_the_first_off() -> None:
+    two = Two("Semaphore", 2)
+    two.call(ANN, "acquire", True, 1)
+    two.call(ANN, "release", 1, two.sessions[ANN], tell=True)
+    two.pass_ms(HOLD_MS - 1, step_ms=1)
+    assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [EARLY]
+    two.pass_ms(1, step_ms=1)
+    assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
+
+
+def test_it_goes_at_once_when_somebody_waits() -> None:
+    two = Two()
+    assert two.call(BOB, "acquire", True, 1) == []
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.release() == [EARLY, DONE]
+    assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+def test_a_lock_changes_hands_with_one_sync(kind: str) -> None:
+    """Whoever has released it asks again at once, before the log has his release."""
+    two = Two(kind)
+    two.call(BOB, "acquire", True, 1)
+    two.call(BOB, "acquire", True, 2)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    before = two.syncs()
+    for turn, (who, thread) in enumerate([(ANN, 1), (BOB, 1), (BOB, 2), (ANN, 1)]):
+        hold = (two.fence + turn, thread) if kind == "RLock" else (two.fence + turn,)
+        two.held = {Accept}
+        assert two.call(who, "release", *hold, tell=True)[0][0] == Status.PARKED
+        two.call(who, "acquire", True, thread)
+        two.held = set()
+        two.settle()
+    assert two.core.machine.fence == two.fence + 4
+    assert two.syncs() == before + 4
+
+
+def handed_on() -> tuple[Two, int]:
+    """Bob has the lock, and Ann waits for it again; the call slot of her release."""
+    two = Two()
+    two.call(BOB, "acquire", True, 1)
+    two.call(ANN, "acquire", True, 2)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.release() == [EARLY]
+    assert two.replies(BOB)[-1].value == two.fence + 1
+    return two, two.call_slots
+
+
+def test_the_log_answers_a_client_that_waits_again_with_its_next_grant() -> None:
+    two, release = handed_on()
+    two.call(BOB, "release", two.fence + 1)
+    assert two.replies(ANN)[-2:] == [Reply(release, 1, *DONE), Reply(release - 1, 1, Status.OK, two.fence + 2)]
+
+
+def test_or_after_a_while() -> None:
+    two, release = handed_on()
+    assert two.core.wake_ms <= two.now_ms + LATE_MS
+    two.pass_ms(LATE_MS, step_ms=1)
+    assert two.heard(ANN, release) == [EARLY, DONE]
+
+
+def test_an_acquire_that_joins_a_line_goes_after_a_moment() -> None:
+    two = Two()
+    before = two.syncs()
+    two.call(BOB, "acquire", True, 1)
+    assert (two.syncs(), two.core.wake_ms) == (before, two.now_ms + HOLD_MS)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.core.machine.sessions[two.sessions[BOB]].waits
+
+
+def test_and_at_once_when_the_lock_has_become_free() -> None:
+    two = Two()
+    two.held = {Accept}
+    two.call(ANN, "release", two.fence)
+    two.call(BOB, "acquire", True, 1)
+    two.held = set()
+    two.settle()
+    assert two.heard(BOB, two.call_slots) or two.core.wake_ms == two.now_ms
+    two.settle()
+    assert two.heard(BOB, two.call_slots) == [(Status.OK, two.fence + 1)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "who", "arguments", "tell"),
+    [
+        ("Lock", BOB, (False, 1), False),
+        ("Lock", BOB, (True, 1), True),
+        ("Lock", BOB, (), False),
+        ("RLock", ANN, (True, 1), False),
+    ],
+)
+def test_an_acquire_that_has_an_answer_to_hear_is_not_held(
+    kind: str, who: int, arguments: tuple[Any, ...], tell: bool
+) -> None:
+    assert Two(kind).call(who, "acquire", *arguments, tell=tell)
+
+
+def test_also_when_that_one_was_still_on_its_way() -> None:
+    two = Two()
+    two.held = {Accept}
+    two.call(BOB, "acquire", True, 1)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    assert two.release() == [EARLY]
+    two.held = set()
+    two.settle()
+    assert two.heard(BOB, two.call_slots - 1) or two.core.wake_ms == two.now_ms
+    two.settle()
+    assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
+
+
+@pytest.mark.parametrize("bob_follows", [False, True])
+def test_whoever_hears_of_it_finds_it_free(bob_follows: bool) -> None:
+    two = Two(bob_follows=bob_follows)
+    assert two.release() == [EARLY]
+    assert two.call(BOB, "locked") == [(Status.OK, False)]
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_so_does_a_person_who_asks_the_leader(is_cut_off: bool) -> None:
+    """One that has lost its majority says what it has."""
+    two = Two()
+    two.release()
+    if is_cut_off:
+        two.isolate(two.chief)
+    two.say(two.chief, 9, wire.Query(1, "locks", ()))
+    if is_cut_off:
+        assert 9 not in two.said
+        two.pass_ms(1000)
+    (answer,) = two.said[9]
+    assert any(shown["holders"] for shown in answer.value) == is_cut_off
+
+
+def test_a_leader_that_stops_proposes_it_first() -> None:
+    two = Two()
+    two.release()
+    two.core.hand_over()
+    assert two.core.take().persist
+
+
+def test_a_client_that_does_not_ask_hears_the_log_at_once() -> None:
+    """As those of earlier releases."""
+    two = Two()
+    assert two.call(ANN, "release", two.fence) == [DONE]
+
+
+def test_a_follower_answers_nothing_early() -> None:
+    two = Two(bob_follows=True)
+    two.release()
+    ((_, fence),) = two.call(BOB, "acquire", True, 1)
+    assert two.call(BOB, "release", fence, tell=True) == [DONE]
+
+
+@pytest.mark.parametrize(
+    ("kind", "who", "arguments", "status"),
+    [
+        (("Lock",), ANN, (99,), Status.ERROR),
+        (("Lock",), ANN, (None,), Status.OK),
+        (("Lock",), BOB, (1,), Status.OK),
+        (("Lock",), ANN, (), Status.ERROR),
+        (("RLock",), ANN, (1, 2), Status.ERROR),
+        (("Semaphore", 1), ANN, (1,), Status.OK),
+        (("Semaphore", 1), BOB, (1, BOB), Status.OK),
+        (("BoundedSemaphore", 1), ANN, (2, ANN), Status.ERROR),
+        (("BoundedSemaphore", 1), ANN, (0, ANN), Status.ERROR),
+    ],
+)
+def test_what_is_not_the_callers_own_hold_waits_for_the_log(
+    kind: tuple[Any, ...], who: int, arguments: tuple[Any, ...], status: Status
+) -> None:
+    """It may be refused, or be a signal that the end of its session would not give."""
+    two = Two(*kind)
+    if "Semaphore" in kind[0] and len(arguments) == 2:
+        arguments = (arguments[0], two.sessions[arguments[1]])
+    assert [heard for heard, _ in two.call(who, "release", *arguments, tell=True)] == [status]
+
+
+def test_of_an_rlock_the_last_level_is_answered_early() -> None:
+    two = Two("RLock")
+    two.call(ANN, "acquire", True, 1)
+    assert two.call(ANN, "release", two.fence, 1, tell=True) == [(Status.OK, 1)]
+    assert two.call(ANN, "release", two.fence, 1, tell=True) == [(Status.PARKED, (0,))]
+
+
+def test_a_notify_is_answered_early_to_the_holder_alone() -> None:
+    two = Two()
+    for who in (ANN, BOB):
+        two.say(
+            two.chief, who, wire.Attach(two.sessions[who], 2, "test", "c", "Condition", ("test", "x", "Lock"), 0, True)
+        )
+    assert two.call(BOB, "notify", 1, 1, 1, None, tell=True, handle=2) == [DONE]
+    assert two.call(ANN, "notify", 1, 1, 1, two.fence, tell=True, handle=2) == [EARLY]
+
+
+def test_what_was_on_its_way_before_may_have_it_refused() -> None:
+    two = Two()
+    forced = two.words(BOB, "release", None)
+    two.core.on_client_message(BOB, forced, codec.encode(forced))
+    assert two.release() == [EARLY, (Status.ERROR, ("runtime", "release unlocked lock", ()))]
+
+
+def test_a_client_that_is_far_ahead_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(core, "EARLY_MAX", 1)
+    two = Two("Semaphore", 2)
+    two.call(ANN, "acquire", True, 1)
+    assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [EARLY]
+    assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [DONE]
+
+
+def test_a_copy_is_not_held_twice() -> None:
+    two = Two()
+    two.release()
+    two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
+    assert two.call(BOB, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
+    assert Reply(two.call_slots - 1, 1, *DONE) in two.replies(ANN)
+
+
+def test_of_two_threads_that_release_one_hold_the_second_hears_the_log() -> None:
+    """It is to get its RuntimeError, and `on_lost` no false alarm."""
+    two = Two()
+    assert two.release() == [EARLY]
+    assert two.release() == [(Status.ERROR, ("runtime", "release unlocked lock", ()))]
+
+
+def test_the_copy_of_an_inner_release_is_not_taken_for_the_outermost() -> None:
+    """The state is the one behind it, in which a release would leave no level."""
+    two = Two("RLock")
+    two.call(ANN, "acquire", True, 1)
+    inner = two.words(ANN, "release", two.fence, 1, tell=True)
+    two.say(two.chief, ANN, inner)
+    two.say(two.chief, ANN, inner)
+    assert set(two.heard(ANN, inner.call_slot)) == {(Status.OK, 1)}

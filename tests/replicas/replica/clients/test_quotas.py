@@ -1,0 +1,222 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One client cannot starve the others: what takes more is refused beyond a limit, and what gives back never is."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.machine.core import Machine
+from replicas.replica.clients.early_releases import HOLD_MS
+from replicas.replica.clients.quota_limits import Shares
+from tests.replicas.replica.harness import Group
+
+ANN, BOB = 7, 8
+
+
+class Two:
+    """Ann and Bob, each with a session at the leader; both use the namespace `test`."""
+
+    def __init__(self, **shares: int) -> None:
+        self.group = Group()
+        self.leader = self.group.leader()
+        self.core = self.group.replicas[self.leader]
+        self.core.quotas.shares = Shares(**shares)
+        self.sessions = {connection: self.group.open(self.leader, connection) for connection in (ANN, BOB)}
+        self.numbers: dict[tuple[int, int], int] = {}
+        for connection in self.sessions:
+            self.keepalive(connection)
+
+    def say(self, connection: int, message: Any) -> None:
+        self.group.say(self.leader, connection, message)
+
+    def keepalive(self, connection: int) -> None:
+        self.say(connection, wire.Keepalive(self.sessions[connection], 1))
+
+    def attach(self, connection: int, handle: int, name: str, kind: str, *arguments: Any) -> None:
+        self.say(connection, wire.Attach(self.sessions[connection], handle, "test", name, kind, arguments, 0, True))
+
+    def call(self, connection: int, call_slot: int, handle: int, operation: str, *arguments: Any) -> Any:
+        """The answer; None: it waits, or answers nothing."""
+        number = self.numbers[connection, call_slot] = self.numbers.get((connection, call_slot), 0) + 1
+        before = len(self.group.replies(connection))
+        call = wire.Call(self.sessions[connection], call_slot, number, handle, operation, arguments, False)
+        slot = self.core.machine.applied
+        self.say(connection, call)
+        if operation == "acquire":
+            self.group.pass_ms(HOLD_MS, step_ms=HOLD_MS)  # one that joins a line is in no hurry
+        replies = self.group.replies(connection)[before:]
+        refused = [reply for reply in replies if reply.status == wire.Status.ERROR and reply.value[0] == "limit"]
+        if refused:
+            assert self.core.machine.applied - slot <= 1, "but for an acknowledgement the log has heard nothing"
+            return refused[0].value[1]
+        return next((reply.value for reply in replies if (reply.call_slot, reply.number) == (call_slot, number)), None)
+
+
+def test_waiters_beyond_the_limit_are_refused_and_the_lock_goes_on() -> None:
+    two = Two(waiters_per_namespace_max=2)
+    for connection in (ANN, BOB):
+        two.attach(connection, 1, "x", "Lock")
+    fence = two.call(BOB, 1, 1, "acquire", True, 1)
+    assert [two.call(ANN, call_slot, 1, "acquire", True, call_slot) for call_slot in (1, 2)] == [None, None]
+    why = two.call(ANN, 3, 1, "acquire", True, 3)
+    assert why.startswith("waiters_per_namespace_max = 2 is reached in namespace 'test'")
+    assert two.call(BOB, 1, 1, "release", fence) is None
+    assert [reply.call_slot for reply in two.group.replies(ANN) if reply.status == wire.Status.OK] == [1]
+    assert two.call(ANN, 3, 1, "acquire", True, 3) is None, "one waits now, so there is room for another"
+    assert two.core.machine.registry.usages["test"].waiters == 2
+
+
+def test_one_sessions_waiters_leave_room_for_anothers() -> None:
+    two = Two(waiters_per_session_max=1)
+    for connection in (ANN, BOB):
+        two.attach(connection, 1, "x", "Event")
+    assert two.call(ANN, 1, 1, "wait") is None
+    assert "waiters_per_session_max = 1" in two.call(ANN, 2, 1, "wait")
+    assert two.call(BOB, 1, 1, "wait") is None
+    assert two.call(ANN, 2, 1, "set") is None
+    assert not two.core.machine.registry.usages["test"].waiters
+
+
+def test_full_queues_take_no_more_bytes_and_can_be_emptied() -> None:
+    two = Two(queued_bytes_per_namespace_max=100)
+    two.attach(ANN, 1, "x", "PriorityQueue", 0, False)
+    two.attach(BOB, 1, "x", "PriorityQueue", 0, False)
+    assert two.call(ANN, 1, 1, "put", True, bytes(100), 1) is None
+    assert "queued_bytes_per_namespace_max = 100" in two.call(ANN, 1, 1, "put", True, b"more", 1)
+    assert two.call(BOB, 1, 1, "get", True) == bytes(100)
+    assert two.call(ANN, 1, 1, "put", True, b"more", 1) is None
+
+
+def test_one_sessions_items_leave_room_for_anothers() -> None:
+    """Each item counts for who has put it, wherever it goes, until somebody takes it."""
+    two = Two(queued_bytes_per_session_max=100)
+    for connection in (ANN, BOB):
+        two.attach(connection, 1, "x", "Queue", 0, False)
+    assert two.call(ANN, 1, 1, "put", True, bytes(100)) is None
+    assert "queued_bytes_per_session_max = 100" in two.call(ANN, 1, 1, "put", True, b"more")
+    assert two.call(BOB, 1, 1, "put", True, b"another's") is None
+    assert two.call(BOB, 2, 1, "get", True) == bytes(100)
+    assert two.call(ANN, 1, 1, "put", True, bytes(100)) is None
+    assert two.call(ANN, 1, 1, "shutdown", True) is None
+    assert not two.core.machine.registry.usages["test"].putters
+
+
+def test_an_item_that_waits_for_room_counts() -> None:
+    """The replicas keep it as they keep those that are in."""
+    two = Two(queued_bytes_per_session_max=100)
+    two.attach(ANN, 1, "x", "Queue", 1, False)
+    for call_slot, size in ((1, 1), (2, 99)):
+        assert two.call(ANN, call_slot, 1, "put", True, bytes(size)) is None
+    assert "queued_bytes_per_session_max = 100" in two.call(ANN, 3, 1, "put", True, b"more")
+    two.say(ANN, wire.Withdraw(two.sessions[ANN], 2, 1, False))
+    assert two.core.machine.registry.usages["test"].putters == {two.sessions[ANN]: 1}
+
+
+def test_an_item_counts_until_its_task_is_done_where_it_would_come_back() -> None:
+    """Who forgets task_done() does not fill the replicas' memory."""
+    two = Two(queued_bytes_per_session_max=100)
+    two.attach(ANN, 1, "x", "Queue", 0, True)
+    assert two.call(ANN, 1, 1, "put", True, bytes(100)) is None
+    assert two.call(ANN, 1, 1, "get", True) == bytes(100)
+    assert "queued_bytes_per_session_max = 100" in two.call(ANN, 1, 1, "put", True, b"more")
+    assert two.call(ANN, 1, 1, "task_done") is None
+    assert two.call(ANN, 1, 1, "put", True, b"more") is None
+
+
+def test_who_is_to_empty_full_queues_gets_the_lock_that_he_needs_for_it() -> None:
+    two = Two(queued_bytes_per_session_max=1, queued_bytes_per_namespace_max=1)
+    two.attach(ANN, 1, "x", "SimpleQueue")
+    two.attach(ANN, 2, "y", "Lock")
+    assert two.call(ANN, 1, 1, "put", True, b"x") is None
+    assert "queued_bytes" in two.call(ANN, 1, 1, "put", True, b"x")
+    assert two.call(ANN, 1, 2, "acquire", False, 1) == 1
+
+
+def test_an_object_too_many_is_refused_until_there_is_room() -> None:
+    two = Two(objects_per_namespace_max=2)
+    for handle, name in enumerate("xyz", 1):
+        two.attach(ANN, handle, name, "Lock")
+    two.attach(BOB, 1, "x", "Lock")
+    assert two.call(BOB, 1, 1, "acquire", False, 1) == 1, "what is there already can be used by all"
+    assert "objects_per_namespace_max = 2" in two.call(ANN, 1, 3, "acquire", False, 1)
+    two.say(ANN, wire.Detach(two.sessions[ANN], 2))
+    two.attach(ANN, 4, "z", "Lock")
+    assert two.call(ANN, 1, 4, "acquire", False, 1) == 2
+
+
+def test_a_held_lock_can_be_reached_again_however_many_objects_its_session_uses() -> None:
+    two = Two(objects_per_session_max=1)
+    two.attach(ANN, 1, "x", "Lock")
+    fence = two.call(ANN, 1, 1, "acquire", False, 1)
+    two.attach(ANN, 2, "x", "Lock")
+    assert two.call(ANN, 1, 2, "release", fence) is None
+    two.attach(ANN, 3, "y", "Lock")
+    assert "objects_per_session_max = 1" in two.call(ANN, 1, 3, "acquire", False, 1)
+
+
+def test_calls_a_second_are_counted_anew_each_second_and_a_release_always_passes() -> None:
+    two = Two(calls_per_second_and_session_max=3)
+    two.attach(ANN, 1, "x", "Lock")
+    two.attach(BOB, 1, "y", "Lock")
+    fence = two.call(ANN, 1, 1, "acquire", False, 1)
+    assert two.call(ANN, 1, 1, "release", fence) is None
+    fence = two.call(ANN, 1, 1, "acquire", False, 1)
+    assert "calls_per_second_and_session_max = 3" in two.call(ANN, 2, 1, "acquire", False, 2)
+    assert two.call(ANN, 1, 1, "release", fence) is None
+    assert two.call(BOB, 1, 1, "acquire", False, 1) > fence
+    two.group.pass_ms(1000)
+    assert two.call(ANN, 1, 1, "acquire", False, 1) > fence
+
+
+def test_who_says_again_what_may_be_in_the_log_is_not_refused() -> None:
+    """The first copy may have been granted the lock: its caller must hear of that, not of a limit."""
+    two = Two(calls_per_second_and_session_max=0)
+    two.attach(ANN, 1, "x", "Lock")
+    nonce = b"nonce %d" % ANN
+    two.say(9, wire.Resume(two.sessions[ANN], nonce))
+    two.say(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
+    assert [reply.value for reply in two.group.replies(9)] == [1]
+    two.say(9, wire.Keepalive(two.sessions[ANN], 2))
+    two.say(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
+    assert [reply.value for reply in two.group.replies(9)] == [1, 1]
+    two.say(9, wire.Call(two.sessions[ANN], 2, 1, 1, "acquire", (False, 1), False))
+    assert two.group.replies(9)[-1].value[0] == "limit"
+
+
+def test_a_refusal_still_says_that_the_call_slots_former_item_has_come() -> None:
+    """A client counts on it. Else the item would go back when its session ends, and be handed out twice."""
+    two = Two(queued_bytes_per_namespace_max=10)
+    for connection in (ANN, BOB):
+        two.attach(connection, 1, "x", "SimpleQueue")
+    for item in (b"first", bytes(10)):
+        assert two.call(BOB, 1, 1, "put", True, item) is None
+    assert two.call(ANN, 1, 1, "get", True) == b"first"
+    assert "queued_bytes" in two.call(ANN, 1, 1, "put", True, b"x")
+    two.say(ANN, wire.Close(two.sessions[ANN]))
+    assert two.call(BOB, 1, 1, "get", True) == bytes(10)
+
+
+def test_the_replicas_log_names_an_excess_once_in_a_while() -> None:
+    two = Two(waiters_per_session_max=0)
+    two.attach(ANN, 1, "x", "Event")
+    for _ in range(3):
+        assert two.call(ANN, 1, 1, "wait")
+    notices = [notice for output in two.group.outputs[two.leader] for notice in output.notices]
+    assert len([notice for notice in notices if "waiters_per_session_max = 0" in notice]) == 1
+
+
+@pytest.mark.parametrize("kind", ["SimpleQueue", "PriorityQueue"])
+def test_a_restored_state_counts_the_same(kind: str) -> None:
+    two = Two()
+    two.attach(ANN, 1, "x", kind, *(() if kind == "SimpleQueue" else (0, False)))
+    two.attach(ANN, 2, "y", "Event")
+    for item in (b"one", b"three"):
+        two.call(ANN, 1, 1, "put", True, item, 1)
+    two.call(ANN, 2, 2, "wait")
+    for machine in (two.core.machine, Machine.restore([two.core.machine.dump()])):
+        usage = machine.registry.usages["test"]
+        assert (usage.objects, usage.waiters, usage.bytes) == (2, 1, 8)
+        assert sum(usage.putters.values()) == 8

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a new leader knows of the time before it: who may have been acknowledged until when."""
+
+from __future__ import annotations
+
+from dthreading.wire import messages as wire
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
+from replicas.replica.leases.last_heard import LastHeard
+from replicas.replica.leases.leader_duties import PendingKeepalive
+from tests.replicas.replica.harness import TTL_MS, Group
+
+
+def _succeeds(group: Group) -> int:
+    """The leader hands over; the next one."""
+    former = group.leader()
+    group.replicas[former].hand_over()
+    group.settle()
+    while (leader := group.leader()) == former:
+        group.pass_ms(20)
+    return leader
+
+
+class Log:
+    """Entries applied one by one, as a follower does, with a look at the clock after each."""
+
+    def __init__(self) -> None:
+        self.machine = Machine()
+        self.silence = LastHeard(self.machine)
+        self.now_ms = 0
+
+    def applies(self, kind: EntryKind, value: bytes) -> None:
+        entry = Entry(self.machine.applied + 1, Ballot(1, 1), int(kind), value)
+        self.silence.applied(self.machine.apply(entry))
+
+    def leads(self, round: int, at_ms: int) -> None:
+        self.applies(EntryKind.LEADS, encode_ballot(Ballot(round, 1)))
+        self.silence.tick(at_ms)
+
+    def opens(self) -> int:
+        self.applies(EntryKind.COMMAND, log_commands.codec.encode(wire.Open(b"nonce", TTL_MS, "test", "a test")))
+        return next(iter(self.machine.sessions))
+
+    def hears(self, round: int, *sessions: int) -> None:
+        self.applies(EntryKind.COMMAND, log_commands.codec.encode(log_commands.Hears(sessions, round, 1)))
+
+
+def test_the_dead_keep_their_deadline_under_the_next_leaders() -> None:
+    """Leaders change four times a lease, and a session that nobody has heard of ends all the same."""
+    group = Group()
+    session = group.open(group.leader(), 1)
+    began_ms = group.now_ms
+    while session in group.replicas[group.leader()].machine.sessions:
+        assert group.now_ms < began_ms + 2 * TTL_MS
+        group.pass_ms(TTL_MS // 4)
+        _succeeds(group)
+    assert group.now_ms >= began_ms + TTL_MS
+
+
+def test_the_living_stay_under_all_leaders() -> None:
+    """Each keepalive is acknowledged, though each leader hears of the session for the first time."""
+    group = Group()
+    session = group.open(group.leader(), 1)
+    home = group.leader()
+    for beat in range(1, 13):
+        group.pass_ms(TTL_MS // 4)
+        _succeeds(group)
+        group.say(home, 1, wire.Keepalive(session, beat))
+        group.pass_ms(200)
+        assert wire.Alive(session, beat) in group.said[1]
+    assert session in group.replicas[home].machine.sessions
+
+
+def test_a_new_leader_acknowledges_nobody_of_whom_the_log_does_not_know() -> None:
+    """Not even when a majority has confirmed that it leads."""
+    group = Group()
+    session = group.open(group.leader(), 1)
+    leader = _succeeds(group)
+    group.pass_ms(200)
+    replica = group.replicas[leader]
+    leadership = replica._leadership
+    assert leadership is not None
+    keepalive = PendingKeepalive(None, session, 1, group.now_ms)
+    assert not leadership.heard(keepalive)
+    (body,) = leadership.entries_to_propose()
+    assert log_commands.codec.decode(body) == log_commands.Hears((session,), *replica.paxos.ballot)
+    replica._submit(body, None)
+    group.settle()
+    assert leadership.heard(keepalive)
+
+
+def test_whoever_was_heard_of_has_a_full_term_from_the_end_of_that_reign() -> None:
+    """And nobody else."""
+    log = Log()
+    log.leads(1, 0)
+    session = log.opens()
+    log.leads(2, 1000)
+    assert log.silence.since_ms(session, 9999) == 1000
+    log.hears(2, session)
+    log.leads(3, 2000)
+    log.hears(3)
+    log.leads(4, 3000)
+    assert log.silence.since_ms(session, 9999) == 2000
+
+
+def test_a_leader_that_tells_nothing_may_have_heard_of_everybody() -> None:
+    """As those of version 0.1.0; and what a former leader said too late does not count for it."""
+    log = Log()
+    log.leads(1, 0)
+    session = log.opens()
+    log.leads(2, 1000)
+    log.hears(1)
+    log.leads(3, 2000)
+    assert log.silence.since_ms(session, 9999) == 2000
+
+
+def test_a_replica_that_starts_takes_everybody_for_heard_of() -> None:
+    """What the leader in force said before the snapshot is not in it."""
+    log = Log()
+    log.leads(1, 0)
+    session = log.opens()
+    log.silence = LastHeard(log.machine)
+    log.hears(1)
+    log.leads(2, 1000)
+    log.hears(2)
+    log.leads(3, 2000)
+    assert log.silence.since_ms(session, 9999) == 1000
+
+
+def test_the_end_of_a_reign_is_dated_after_it() -> None:
+    """A replica that was stopped hears of it before it looks at its clock again."""
+    group = Group()
+    session = group.open(group.leader(), 1)
+    _succeeds(group)
+    before_ms = group.now_ms
+    group.pass_ms(20)
+    for replica in group.replicas.values():
+        assert replica._last_heard.since_ms(session, before_ms + 999) > before_ms

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process has died on a replica's own machine: its session ends then, behind all that the client has said, and no
+living one does.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading._system.nonces import nonce, process_in
+from dthreading.wire import messages as wire
+from replicas.replica.leases.local_sessions import ELSEWHERE_MS
+from replicas.replica.output import ReplicaOutput
+from replicas.replica.peer_messages import Forward
+from tests.replicas.replica.harness import TTL_MS, Group
+
+HOME = b"a machine 1"
+PROCESS = 4711
+
+
+class Machine:
+    """Three replicas, of which one is where the clients are: a follower."""
+
+    def __init__(self) -> None:
+        self.group = Group()
+        self.leader = self.group.leader()
+        self.here, self.other = (one for one in self.group.replicas if one != self.leader)
+        self.core = self.group.replicas[self.here]
+        self.core.set_pid_space(HOME)
+        self.group.settle()
+
+    def opens(self, at: int, connection: int = 7, home: bytes = HOME) -> int:
+        """A client of this machine opens a session at that replica."""
+        own = nonce(b"%016d" % connection, home, PROCESS)
+        self.group.say(at, connection, wire.Open(own, TTL_MS, "test", "a test"))
+        return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
+
+    def takes_an_item(self, at: int, session: int) -> None:
+        """Its client has got the only item there is, and said so to its replica, which holds the word."""
+        self.group.attach(at, 7, session, "SimpleQueue")
+        self.group.say(at, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
+        self.group.say(at, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
+        self.group.say(at, 7, wire.Acknowledge(session, ((0, 1),)))
+
+    def hangs_up(self, at: int, connection: int = 7) -> None:
+        self.group.replicas[at].client_gone(connection)
+        self.group.settle()
+
+    def dies(self, session: int) -> None:
+        """As this machine's kernel says."""
+        self.core.process_ended(session)
+        self.group.settle()
+
+    def lives(self, session: int) -> bool:
+        return session in self.group.replicas[self.leader].machine.sessions
+
+    @property
+    def items(self) -> int:
+        """How many are in the queue."""
+        objects = self.group.replicas[self.leader].machine.registry.objects
+        return sum(queue.summary()["size"] for queue in objects.values())
+
+    @property
+    def watched(self) -> dict[int, int]:
+        """What the shell was told last of each session."""
+        told: dict[int, int] = {}
+        for output in self.group.outputs[self.here]:
+            told |= output.processes
+        return told
+
+
+@pytest.mark.parametrize("first", ["the connection", "the process"])
+def test_its_session_ends_at_once_and_what_it_has_got_stays_got(first: str) -> None:
+    """In whatever order the kernel tells of the two."""
+    machine = Machine()
+    session = machine.opens(machine.here)
+    machine.takes_an_item(machine.here, session)
+    assert machine.watched == {session: PROCESS}
+    if first == "the connection":
+        machine.hangs_up(machine.here)
+        assert machine.lives(session)
+        machine.dies(session)
+    else:
+        machine.dies(session)
+        assert machine.lives(session), "there may be more to be read"
+        machine.hangs_up(machine.here)
+    assert not machine.lives(session)
+    assert machine.items == 0
+    assert machine.watched == {session: 0}
+
+
+def test_another_replica_is_given_time_to_pass_on_what_it_has_heard() -> None:
+    """The client was connected there; the word that its item has arrived comes late."""
+    machine = Machine()
+    session = machine.opens(machine.other)
+    machine.takes_an_item(machine.other, session)
+    machine.dies(session)
+    machine.group.pass_ms(ELSEWHERE_MS - 100)
+    assert machine.lives(session)
+    machine.hangs_up(machine.other)
+    machine.group.pass_ms(200)
+    assert not machine.lives(session)
+    assert machine.items == 0
+
+
+def test_the_client_has_moved_on_and_the_first_replica_has_not_heard_of_it() -> None:
+    """What it says of the session's end is of the time before, and counts for nothing."""
+    machine = Machine()
+    session = machine.opens(machine.here)
+    machine.hangs_up(machine.here)
+    machine.group.cut.add((machine.leader, machine.here))
+    own = machine.group.replicas[machine.leader].machine.sessions[session].nonce
+    machine.group.say(machine.leader, 8, wire.Resume(session, own))
+    assert wire.Resumed(session) in machine.group.said[8]
+    machine.dies(session)
+    assert machine.lives(session)
+    machine.group.cut.clear()
+    machine.group.pass_ms(ELSEWHERE_MS // 2)
+    assert machine.lives(session), "the other replica has as much time as ever"
+    machine.group.pass_ms(2 * ELSEWHERE_MS)
+    assert not machine.lives(session)
+
+
+def test_a_child_that_has_the_same_socket_keeps_the_session_for_a_moment_only() -> None:
+    """The connection does not end with the process."""
+    machine = Machine()
+    session = machine.opens(machine.here)
+    machine.takes_an_item(machine.here, session)
+    machine.dies(session)
+    machine.group.pass_ms(ELSEWHERE_MS + 100)
+    assert not machine.lives(session)
+    assert machine.items == 0
+
+
+def test_the_leader_goes_before_it_has_said_so() -> None:
+    """What was proposed for one leader counts for nothing under the next, and is said again."""
+    machine = Machine()
+    session = machine.opens(machine.here)
+    machine.hangs_up(machine.here)
+    machine.group.held = {Forward}
+    machine.dies(session)
+    machine.group.replicas[machine.leader].hand_over()
+    machine.group.settle()
+    machine.group.pass_ms(100)
+    machine.group.held = set()
+    machine.leader = machine.group.leader()
+    machine.group.pass_ms(2 * ELSEWHERE_MS)
+    assert not machine.lives(session)
+
+
+@pytest.mark.parametrize("home", [b"", b"a machine 2", b"a machine"])
+def test_who_lives_elsewhere_is_watched_by_nobody(home: bytes) -> None:
+    """Another machine, another container, or nobody knows: a client of version 0.1.0."""
+    machine = Machine()
+    session = machine.opens(machine.here, home=home)
+    assert machine.watched == {}
+    machine.dies(session)
+    machine.hangs_up(machine.here)
+    machine.group.pass_ms(2 * ELSEWHERE_MS)
+    assert machine.lives(session)
+
+
+def test_a_replica_that_starts_watches_those_who_are_there() -> None:
+    """It knows them from its snapshot, or its log."""
+    machine = Machine()
+    session = machine.opens(machine.other)
+    third = machine.group.replicas[machine.other]
+    third.set_pid_space(HOME)
+    output: ReplicaOutput = third.take()
+    assert output.processes == {session: PROCESS}
+
+
+def test_a_nonce_says_no_more_than_it_knows() -> None:
+    """Whatever somebody else writes there."""
+    fresh = bytes(16)
+    assert process_in(nonce(fresh, HOME, PROCESS), HOME) == PROCESS
+    strange = (b"", b"short", fresh, fresh + HOME, fresh + HOME + b"/", fresh + HOME + b"/-1", fresh + HOME + b"/1x")
+    assert [process_in(other, HOME) for other in (*strange, fresh + HOME + b"/" + b"9" * 50)] == [0] * 8
+    assert process_in(fresh + b"/1", b"") == 0

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A read without an entry of its own: it sees what its client said before it, and waits for nothing else."""
+
+from __future__ import annotations
+
+from dthreading.wire import codec
+from dthreading.wire import messages as wire
+from dthreading.wire.messages import Reply
+from replicas.machine import log_commands
+from replicas.objects.machine_limits import MACHINE_VERSION
+from tests.replicas.replica.harness import Group
+
+
+def clients(group: Group) -> dict[int, int]:
+    """One at each replica, on the connection of its number, attached to one event; their sessions."""
+    sessions = {}
+    for number in group.replicas:
+        sessions[number] = group.open(number, number)
+        group.attach(number, number, sessions[number], "Event")
+    return sessions
+
+
+def answers(group: Group, connection: int) -> dict[int, object]:
+    """By call slot."""
+    return {said.call_slot: said.value for said in group.said[connection] if isinstance(said, Reply)}
+
+
+def sets_and_asks(group: Group, number: int, session: int) -> None:
+    """In one breath, on two call slots: as a thread does whose former call was given up."""
+    for call_slot, operation in enumerate(("set", "is_set")):
+        call = wire.Call(session, call_slot, 1, 1, operation, (), False)
+        group.replicas[number].on_client_message(number, call, codec.encode(call))
+    group.settle()
+    group.pass_ms(500)
+
+
+def successor(group: Group, former: int) -> int:
+    """Somebody else leads now."""
+    group.isolate(former)
+    for _ in range(500):
+        for number, replica in group.replicas.items():
+            if number != former and replica._leadership is not None:
+                return number
+        group.pass_ms(20)
+    raise AssertionError("nobody leads")
+
+
+def test_the_first_words_of_a_reign_are_seen_by_the_read_behind_them() -> None:
+    """Nothing was proposed in it yet from which their slots could be counted."""
+    group = Group()
+    leader = group.leader()
+    sessions = clients(group)
+    number = successor(group, leader)
+    sets_and_asks(group, number, sessions[number])
+    assert answers(group, number) == {0: None, 1: True}
+
+
+def test_a_read_waits_for_no_slots_that_a_former_reign_has_left_empty() -> None:
+    """What a deposed leader proposed of its own is nowhere; when it leads again nobody may ever come to those slots."""
+    group = Group()
+    leader = group.leader()
+    sessions = clients(group)
+    replica = group.replicas[leader]
+    group.isolate(leader)
+    replica._to_propose.extend(
+        log_commands.codec.encode(log_commands.Expire(900 + number, 1, *replica.paxos.ballot)) for number in range(20)
+    )
+    group.settle()
+    other = successor(group, leader)
+    (third,) = group.replicas.keys() - {leader, other}
+    group.cut.clear()
+    group.pass_ms(500)
+    group.isolate(third)
+    group.replicas[other].hand_over()
+    group.pass_ms(1_000)
+    assert replica._leadership is not None
+    group.say(leader, leader, wire.Call(sessions[leader], 3, 1, 1, "is_set", (), False))
+    group.pass_ms(300)
+    assert answers(group, leader) == {3: False}
+
+
+def test_a_read_of_a_lock_that_has_become_kept_meanwhile_waits_for_the_keepers_word() -> None:
+    """To the state a kept lock is held, though nobody may be inside."""
+    group = Group(version=MACHINE_VERSION)
+    leader = group.leader()
+    session = group.open(leader, 1)
+    group.attach(leader, 1, session, "Lock")
+
+    def say(*calls: wire.Call) -> None:
+        for call in calls:
+            group.replicas[leader].on_client_message(1, call, codec.encode(call))
+        group.settle()
+        group.pass_ms(500)
+
+    say(wire.Call(session, 0, 1, 1, "keep", (77,), False), wire.Call(session, 1, 1, 1, "locked", (), False))
+    assert wire.Recall(77) in group.said[1]
+    say(wire.Call(session, 0, 2, 1, "give_back", (77, 0), False))
+    assert answers(group, 1)[1] is False

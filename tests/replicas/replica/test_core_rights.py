@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A client with a grant reaches no namespace that it does not include, by whatever it says on its connection."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dthreading.wire import messages as wire
+from dthreading.wire.auth.rights import Rights
+from replicas.replica import core
+from tests.replicas.replica.harness import TTL_MS, Group
+
+ORDERS = Rights("client", ("test", "orders*"), "the grant 7")
+CONNECTION = 7
+
+
+def opened(rights: Rights = ORDERS) -> tuple[Group, int, int]:
+    """A group, its leader, and a session of a client with these rights."""
+    group = Group()
+    leader = group.leader()
+    group.replicas[leader].set_client_rights(CONNECTION, rights)
+    return group, leader, group.open(leader, CONNECTION)
+
+
+def attach(session: int, handle: int, namespace: str) -> wire.Attach:
+    return wire.Attach(session, handle, namespace, "x", "Lock", (), 0, True)
+
+
+def objects(group: Group) -> set[tuple[str, str]]:
+    return {place for replica in group.replicas.values() for place in replica.machine.registry.objects}
+
+
+def refusals(group: Group, connection: int) -> list[Any]:
+    return [message for message in group.said.get(connection, []) if isinstance(message, wire.Rejected)]
+
+
+def test_a_session_in_another_namespace_is_refused_by_name() -> None:
+    group = Group()
+    leader = group.leader()
+    group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
+    group.say(leader, CONNECTION, wire.Open(b"n", TTL_MS, "billing", "a test"))
+    (refusal,) = refusals(group, CONNECTION)
+    assert refusal.code == "not_allowed"
+    assert refusal.reason == "the grant 7 is for the namespace test or orders*, and not for 'billing'"
+    assert CONNECTION in group.hung_up
+    assert not group.replicas[leader].machine.sessions
+
+
+def test_what_follows_a_refusal_on_the_same_connection_has_no_more_rights() -> None:
+    """All of it may have come in one read, and be taken in before the connection is really closed."""
+    group = Group()
+    leader = group.leader()
+    replica = group.replicas[leader]
+    replica.set_client_rights(CONNECTION, ORDERS)
+    for nonce in (b"1", b"2"):
+        group.say(leader, CONNECTION, wire.Open(nonce, TTL_MS, "billing", "a test"))
+    assert len(refusals(group, CONNECTION)) == 2
+    assert not replica.machine.sessions
+
+
+def test_an_object_in_another_namespace_is_an_error_of_each_call_and_of_nothing_else() -> None:
+    """The program's other locks go on."""
+    group, leader, session = opened()
+    group.say(leader, CONNECTION, attach(session, 1, "billing"))
+    group.say(leader, CONNECTION, attach(session, 2, "orders-7"))
+    for number, handle in enumerate((1, 2, 1), 1):
+        group.say(leader, CONNECTION, wire.Call(session, 0, number, handle, "acquire", (True, 1), False))
+    refused, granted, again = group.replies(CONNECTION)
+    assert refused.value[0] == again.value[0] == "not_allowed"
+    assert "the grant 7" in refused.value[1]
+    assert granted.status == wire.Status.OK
+    assert objects(group) == {("orders-7", "x")}
+
+
+def test_a_session_that_has_used_another_namespace_does_not_come_back_with_less_rights() -> None:
+    """It was opened with the group's secret, and its program has a grant by now."""
+    group = Group()
+    leader = group.leader()
+    session = group.open(leader, 1)
+    group.say(leader, 1, attach(session, 1, "billing"))
+    group.say(leader, 1, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
+    group.say(leader, CONNECTION, wire.Resume(session, b"nonce 1"))
+    (refusal,) = refusals(group, CONNECTION)
+    assert "'billing'" in refusal.reason
+    assert not [message for message in group.said[CONNECTION] if isinstance(message, wire.Resumed)]
+
+
+def test_asking_for_ever_more_of_them_ends_the_connection(monkeypatch: Any) -> None:
+    monkeypatch.setattr(core, "FORBIDDEN_MAX", 10)
+    group, leader, session = opened()
+    for handle in range(1, 12):
+        assert CONNECTION not in group.hung_up
+        group.say(leader, CONNECTION, attach(session, handle, "billing"))
+    assert "FORBIDDEN_MAX" in group.hung_up[CONNECTION]
+
+
+def test_rights_end_with_their_connection() -> None:
+    group, leader, _ = opened()
+    replica = group.replicas[leader]
+    replica.client_gone(CONNECTION)
+    assert not replica._rights

@@ -1,0 +1,277 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A leader brings users' classes into the log, hands their calls to hosts, and upgrades its group."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dthreading._system.nonces import marked
+from dthreading.objects.bundler import pack
+from dthreading.wire import messages as wire
+from dthreading.wire.classes.data import Data
+from replicas.classes.host import Host
+from replicas.classes.host_messages import MAKING, Failed
+from replicas.classes.library import Clock
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
+from replicas.paxos.messages import Accepted
+from replicas.replica.executor import IDLE_MS
+from replicas.replica.peer_messages import Ask
+from tests.replicas.classes.harness import module_of
+from tests.replicas.replica.harness import TTL_MS, Group
+
+TEXT = """
+import time
+from dthreading.objects import reads
+
+class Box:
+    def __init__(self): self.items = []
+    def put(self, item): self.items.append(item); return time.time()
+    @reads
+    def all(self): return self.items
+"""
+SEATS = """
+from dthreading.objects import caller, left
+
+class Box:
+    def __init__(self): self.owner = None
+    def take(self):
+        if self.owner is None: self.owner = caller()
+        return self.owner == caller()
+    @left
+    def gone(self, who):
+        if self.owner == who: self.owner = None
+"""
+DATA = Data({})
+
+
+def ask(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
+    group.say(number, -1, wire.Query(1, f"objects.{question}", arguments))
+    return dict([message for message in group.said[-1] if isinstance(message, wire.Answer)][-1].value)
+
+
+def until_done(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
+    for _ in range(100):
+        answer = ask(group, number, question, *arguments)
+        if answer["done"] or answer.get("refused"):
+            return answer
+        group.pass_ms(20)
+    raise AssertionError(answer)
+
+
+def test_a_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> None:
+    program = pack(module_of(TEXT, tmp_path).Box).program
+    group = Group(version=1)
+    leader = group.leader()
+    assert until_done(group, leader, "add", "", 1, program.encode(), False, 1, 2, 3)["done"]
+    group.pass_ms(500)
+    for replica in group.replicas.values():
+        assert [name for _, name in replica.machine.classes.definitions] == [program.name]
+    (row,) = ask(group, leader, "list")["classes"]
+    assert row == {"name": program.name, "version": 1, "namespace": "", "objects": 0}
+    assert until_done(group, leader, "remove", "", program.name)["done"]
+    assert ask(group, leader, "list")["classes"] == []
+
+
+def test_another_text_of_a_version_is_refused_with_the_way_out(tmp_path: Path) -> None:
+    program = pack(module_of(TEXT, tmp_path).Box).program
+    other = program._replace(parts=(*program.parts, *program.parts))
+    group = Group(1, version=1)
+    leader = group.leader()
+    assert until_done(group, leader, "add", "", 1, program.encode(), False)["done"]
+    assert "@replicated(version=2)" in until_done(group, leader, "add", "", 1, other.encode(), False)["say"]
+
+
+def test_a_group_goes_on_to_the_newest_version_when_all_have_said_that_they_know_it() -> None:
+    """One that does not know it would end."""
+    group = Group(version=1)
+    group.held = {Ask}
+    leader = group.leader()
+    group.pass_ms(2_000)
+    assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {1}
+    assert "classes need all members up and upgraded" in ask(group, leader, "add", "", 1, b"", False)["say"]
+    group.held = set()
+    group.pass_ms(1_000)
+    assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {MACHINE_VERSION}
+
+
+@pytest.mark.parametrize("operation", ["meet", "wait"])
+def test_a_group_that_waits_for_the_demand_goes_on_ahead_of_the_first_call_that_needs_it(operation: str) -> None:
+    group = Group(1, version=1, on_demand=True)
+    leader = group.leader()
+    session = group.open(leader, 1)
+    group.attach(leader, 1, session, "Barrier", 1)
+    group.pass_ms(1_000)
+    arguments = (7,) if operation == "meet" else (False, 7)
+    group.say(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
+    assert [reply.status for reply in group.replies(1)] == [wire.Status.OK]
+    assert group.replicas[leader].machine.limits.machine_version == (MACHINE_VERSION if operation == "meet" else 1)
+
+
+def test_all_take_the_leaders_state_before_they_leave_version_2() -> None:
+    """What they have made of its log depends on where their snapshots end."""
+    group = Group(version=CLASSES_SINCE)
+    for number, replica in group.replicas.items():
+        replica.machine.registry.made = 10 * number
+    group.pass_ms(3_000)
+    assert len({replica.machine.dump() for replica in group.replicas.values()}) == 1
+    assert group.replicas[1].machine.limits.machine_version == MACHINE_VERSION
+
+
+class Boxes(Group):
+    """A group with one object, a client at its leader, and hosts that run when they are told to."""
+
+    def __init__(self, folder: Path, text: str = TEXT) -> None:
+        super().__init__(version=MACHINE_VERSION)
+        self.hosts: dict[tuple[int, int], Host] = {}
+        self._told = dict.fromkeys(self.replicas, 0)
+        self.at = self.leader()
+        program = pack(module_of(text, folder).Box).program
+        assert until_done(self, self.at, "add", "test", 1, program.encode(), False)["done"]
+        self.session = self.open(self.at, 1)
+        self.made_of = program.name, DATA.dumps([[], {}])
+        self.attach(self.at, 1, self.session, "Object", *self.made_of)
+
+    def call(self, call_slot: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
+        arguments = method, DATA.dumps([*values])
+        self.say(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
+
+    def hand(self) -> list[tuple[int, int]]:
+        """The hosts hear what they were told; returns those that have something to do."""
+        for number, outputs in self.outputs.items():
+            for host, message in [one for output in outputs[self._told[number] :] for one in output.to_hosts]:
+                if message is None:
+                    del self.hosts[number, host]
+                elif message[0] is None:
+                    self.hosts[number, host] = Host(Clock(lambda: 0.0), lambda *_: None)
+                else:
+                    self.hosts[number, host].step(message)
+            self._told[number] = len(outputs)
+        return [which for which, host in self.hosts.items() if host.due]
+
+    def run(self) -> None:
+        """All that they have."""
+        while busy := self.hand():
+            self.replicas[busy[0][0]].on_host_message(busy[0][1], self.hosts[busy[0]].take())
+            self.settle()
+
+    def answers(self, connection: int = 1) -> dict[int, Any]:
+        """By call slot."""
+        replies = [reply for reply in self.replies(connection) if reply.status != wire.Status.PARKED]
+        return {reply.call_slot: reply.value[0] if reply.status else DATA.loads(reply.value) for reply in replies}
+
+
+@pytest.fixture
+def boxes(tmp_path: Path) -> Boxes:
+    return Boxes(tmp_path)
+
+
+def test_calls_that_come_together_take_one_entry_and_a_read_none(boxes: Boxes) -> None:
+    machine = boxes.replicas[boxes.at].machine
+    before = machine.applied
+    for call_slot in range(5):
+        boxes.call(call_slot, "call", "put", call_slot)
+    assert machine.applied == before
+    boxes.run()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert (boxes.answers()[9], machine.applied) == ([0, 1, 2, 3, 4], before + 1)
+
+
+def test_a_read_is_answered_when_what_it_has_seen_is_chosen(boxes: Boxes) -> None:
+    """The host is ahead of the log, and what it has may never be."""
+    boxes.call(0, "call", "put", "a")
+    boxes.call(1, "look", "all")
+    boxes.held = {Accepted}
+    boxes.run()
+    assert boxes.answers() == {}
+    boxes.held = set()
+    boxes.settle()
+    assert boxes.answers()[1] == ["a"]
+
+
+def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(boxes: Boxes) -> None:
+    for call_slot in range(3):
+        boxes.call(call_slot, "call", "put", call_slot)
+    boxes.say(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
+    boxes.run()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert boxes.answers()[9] == [0, 2]
+
+
+def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxes) -> None:
+    for call_slot in range(3):
+        boxes.call(call_slot, "call", "put", call_slot)
+    for call_slot in (0, 2):
+        ((_, host),) = boxes.hand()
+        (run,) = boxes.replicas[boxes.at]._executor._hosts[host].runs
+        boxes.replicas[boxes.at].on_host_message(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
+        boxes.settle()
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert [boxes.answers()[call_slot] for call_slot in (0, 2, 9)] == ["limit", "limit", [1]]
+
+
+def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
+    boxes.call(0, "call", "put", 0)
+    ((_, host),) = boxes.hand()
+    boxes.replicas[boxes.at].on_host_message(host, Failed(0, MAKING, "internal", "has no host"))
+    boxes.pass_ms(1_000)
+    assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
+
+
+def test_a_host_ends_when_nobody_has_called_for_long_and_the_next_goes_on(boxes: Boxes) -> None:
+    def hosts_at(wall_ms: int) -> int:
+        boxes.replicas[boxes.at]._wall = lambda: wall_ms
+        boxes.pass_ms(100)
+        boxes.hand()
+        return len(boxes.hosts)
+
+    for call_slot, wall_ms in enumerate((IDLE_MS, IDLE_MS * 3 // 2)):
+        assert hosts_at(wall_ms) == call_slot
+        boxes.call(call_slot, "call", "put", call_slot)
+        boxes.run()
+    assert (hosts_at(IDLE_MS * 2), hosts_at(IDLE_MS * 5 // 2)) == (1, 0)
+    boxes.call(9, "look", "all")
+    boxes.run()
+    assert boxes.answers()[9] == [0, 1]
+
+
+def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes) -> None:
+    boxes.replicas[boxes.at]._wall = lambda: 5_000_000
+    boxes.call(0, "call", "put", 0)
+    boxes.run()
+    boxes.replicas[former := boxes.at].paxos.hand_over()
+    boxes.pass_ms(1_000)
+    boxes.at = boxes.leader()
+    assert boxes.at != former
+    boxes.say(boxes.at, 2, wire.Resume(boxes.session, b"nonce 1"))
+    boxes.call(1, "call", "put", 1, connection=2)
+    boxes.run()
+    assert boxes.answers(2)[1] >= boxes.answers()[0] == 5_000
+
+
+def test_a_holder_that_was_spared_has_left_before_the_call_that_ends_it(tmp_path: Path) -> None:
+    """A host would have that call before the log has the end."""
+    boxes = Boxes(tmp_path, SEATS)
+    boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
+    holder = next(said.session for said in boxes.said[7] if isinstance(said, wire.Opened))
+    boxes.attach(boxes.at, 7, holder, "Object", *boxes.made_of)
+    boxes.say(boxes.at, 7, wire.Attach(holder, 2, "test", "a lock", "Lock", (), 0, True))
+    boxes.say(boxes.at, 7, wire.Call(holder, 0, 1, 2, "acquire", (True, 1), False))
+    boxes.say(boxes.at, 7, wire.Call(holder, 1, 1, 1, "call", ("take", DATA.dumps([])), False))
+    boxes.run()
+    for beat in range(1, 5):
+        boxes.pass_ms(TTL_MS // 2, step_ms=100)
+        boxes.say(boxes.at, 1, wire.Keepalive(boxes.session, beat))
+    assert holder in boxes.replicas[boxes.at].machine.sessions
+    boxes.held = {Accepted}
+    for call_slot in range(2):
+        boxes.call(call_slot, "call", "take")
+    boxes.held = set()
+    boxes.settle()
+    boxes.run()
+    assert boxes.answers() == {0: True, 1: True}

@@ -1,0 +1,244 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Bugs planted in copies of the storage package: each must be caught, or the searches prove nothing.
+
+Each is one mistake that a storage engine has really been shipped with. `hunt` runs the searches
+against it until one objects, and says after how many states.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Final, NamedTuple
+
+from tests.replicas.storage.crashes import corruption, disk_errors
+from tests.replicas.storage.crashes.package_copy import Edit, load
+from tests.replicas.storage.crashes.search import Search
+
+__all__ = ["PLANTED", "Caught", "Planted", "hunt"]
+
+STATES_MAX: Final = 20_000
+"""After so many states of a search a bug counts as missed by it."""
+
+SEED: Final = 3
+"""Where the hunt begins."""
+
+BARE_SEED: Final = 332
+"""Where the hunt for a directory begins whose log holds nothing but promises: of it whole files are taken away."""
+
+SEEDS: Final = {
+    "segments are dropped before the snapshot is in place": 1,
+    "segments are dropped together, with no sync between": 2,
+    "opening does not make the names durable that it found": 1,
+    "opening does not make the batch durable that it found": 5,
+    "the promise of a snapshot is forgotten": 5,
+    "a snapshot that was damaged on its way is taken": 10,
+    "a received snapshot's promise hides that of the one before": 14,
+    "an older snapshot replaces a newer one": 2,
+    "a segment's last slot is that of its last batch": 47,
+    "a segment's last slot is that of its last batch, when it is read again": 238,
+    "the last segment is dropped, too": 1,
+    "a doubtful slot counts as chosen": 16,
+}
+"""And elsewhere for those that show only in some runs, so that continuous integration need not wait for them."""
+
+
+class Planted(NamedTuple):
+    """A mistake. `by` is the search that is to find it first: crashes, rot, or failing disks."""
+
+    name: str
+    by: str
+    edits: tuple[Edit, ...]
+
+
+class Caught(NamedTuple):
+    """How a planted bug was found."""
+
+    name: str
+    by: str
+    states: int
+    how: str
+
+
+def _planted(name: str, by: str, *edits: tuple[str, str, str]) -> Planted:
+    return Planted(name, by, tuple(Edit(*edit) for edit in edits))
+
+
+PLANTED: Final = (
+    _planted(
+        "a batch is acknowledged without a sync",
+        "crashes",
+        ("WriteAheadLog.write", "confuses", "write_durable with write"),
+    ),
+    _planted(
+        "a batch is synced before it is written",
+        "crashes",
+        (
+            "WriteAheadLog.write",
+            "replaces",
+            "write_durable: self._file.sync(); self._file.write(self._position, sectors)",
+        ),
+    ),
+    _planted("a segment is named before its zeros are synced", "crashes", ("SegmentMaker.slice", "skips", "file sync")),
+    _planted("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
+    _planted("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
+    _planted("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
+    _planted("a snapshot is renamed before it is synced", "crashes", ("SnapshotWriter.close", "skips", "sync")),
+    _planted("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
+    _planted(
+        "segments are dropped before the snapshot is in place",
+        "crashes",
+        (
+            "SnapshotWriter.close",
+            "replaces",
+            (
+                "put_in_place: yield from self._snapshots.installed(header); "
+                "self._snapshots.put_in_place(self._aside, header)"
+            ),
+        ),
+    ),
+    _planted("segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop", "skips", "sync")),
+    _planted(
+        "a segment is dropped that holds more than the snapshot",
+        "crashes",
+        ("WriteAheadLog.drop", "false", "last_slot"),
+    ),
+    _planted("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
+    _planted("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
+    _planted(
+        "mending drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")
+    ),
+    _planted("mending leaves the torn tail", "crashes", ("repair", "skips", "blank")),
+    _planted("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
+    _planted("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
+    _planted("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
+    _planted(
+        "mending zeroes only where the torn tail begins",
+        "crashes",
+        ("blank", "replaces", "reached: sectors = batches.reached(data)[:1]"),
+    ),
+    _planted(
+        "the identity is written over itself",
+        "crashes",
+        ("write_identity", "confuses", "IDENTITY_ASIDE with IDENTITY_NAME"),
+    ),
+    _planted(
+        "a received snapshot's promise hides that of the one before",
+        "crashes",
+        ("Storage.receive_snapshot", "false", "former"),
+    ),
+    _planted("an older snapshot replaces a newer one", "crashes", ("SnapshotWriter.close", "false", "current slot")),
+    _planted(
+        "a segment's last slot is that of its last batch",
+        "crashes",
+        ("WriteAheadLog.write", "replaces", "last_slot: segment.last_slot = last"),
+    ),
+    _planted(
+        "a segment's last slot is that of its last batch, when it is read again",
+        "crashes",
+        ("Reader.follow", "replaces", "last_slot: segment.last_slot = header.last"),
+    ),
+    _planted("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop", "false", "len")),
+    _planted(
+        "a doubtful slot counts as chosen",
+        "rot",
+        ("durable", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
+    ),
+    _planted("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
+    _planted("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
+    _planted(
+        "mending drops what can be saved of a doubtful batch",
+        "rot",
+        ("replace_doubtful", "replaces", "encode_entry: saved = []"),
+    ),
+    _planted("a torn tail is taken for rot", "crashes", ("judge", "confuses", "TORN with ROT")),
+    _planted(
+        "the promise of older batches is forgotten",
+        "crashes",
+        (
+            "WriteAheadLog.write",
+            "replaces",
+            (
+                "encode: sectors, chain = batches.encode(body, count, number=self._number + 1, segment=segment.index, "
+                "promised=(0, 0) if entries else self._promised, chosen=self._chosen, first=first, last=last, "
+                "previous=self._chain)"
+            ),
+        ),
+        ("LogState.keep", "replaces", "promised: self.promised = header.promised"),
+    ),
+    _planted("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
+    _planted(
+        "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotWriter.close", "false", "received")
+    ),
+    _planted(
+        "rot is taken for a torn tail",
+        "rot",
+        ("was_durable", "returns", "False"),
+        ("judge", "confuses", "ROT with TORN"),
+    ),
+    _planted("a doubtful batch is taken for a torn one", "rot", ("judge", "confuses", "DOUBTFUL with TORN")),
+    _planted(
+        "a batch's checksum is not checked", "rot", ("read", "false", "chain"), ("read", "false", "stream HEADER_BYTES")
+    ),
+    _planted("a batch's header is not checked", "rot", ("parse", "false", "crc32"), ("read", "false", "chain")),
+    _planted(
+        "a record's checksum and length are not checked",
+        "rot",
+        ("decode_all", "false", "end"),
+        ("decode_all", "false", "crc32"),
+    ),
+    _planted("a batch of another place or life is accepted", "rot", ("Reader.wanted_batch", "true", "place")),
+    _planted("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
+    _planted("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
+    _planted("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
+    _planted("after a failed sync it goes on", "failing", ("Fuse.blow", "skips", "self reason")),
+    _planted(
+        "a failed sync is tried again",
+        "failing",
+        (
+            "WriteAheadLog.write",
+            "replaces",
+            "write_durable: try: self._file.write_durable(self._position, sectors)\nexcept OSError: self._file.sync()",
+        ),
+    ),
+)
+
+
+def hunt(planted: Planted) -> Caught | None:
+    """Runs the search that is to find it. None when it was missed."""
+    package = load(f"planted_{PLANTED.index(planted)}", planted.edits)
+    if planted.by == "crashes":
+        tried = 0
+        for broad in (True, False):
+            search = Search(package, STATES_MAX, broad=broad)
+            found = search.run(SEEDS.get(planted.name, SEED))
+            tried += search.distinct
+            if found is not None:
+                return Caught(planted.name, planted.by, tried, found.objection.splitlines()[0])
+        return None
+    if planted.by == "rot":
+        return _hunt_rot(planted, package)
+    problems, tried = disk_errors.every_failure(package, SEED)
+    return Caught(planted.name, planted.by, tried, problems[0].splitlines()[-1]) if problems else None
+
+
+def _hunt_rot(planted: Planted, package: object) -> Caught | None:
+    search = corruption.RotSearch(package, corruption.bare(load("small"), BARE_SEED))  # type: ignore[arg-type]
+    search.all(corruption.wholes(search.files))
+    tried = search.count
+    if search.problems:
+        return Caught(planted.name, planted.by, tried, search.problems[0].splitlines()[-1].strip())
+    first = SEEDS.get(planted.name, SEED)
+    for seed in range(first, first + 3):
+        story, files = corruption.settled(
+            load("small"), seed
+        )  # the copy that writes is sound: it is the reading that is not
+        search = corruption.RotSearch(package, files)  # type: ignore[arg-type]
+        few = corruption.flips(files, (corruption.ONE_BIT,), every=37)
+        for damages in (corruption.sectors(story, files, random.Random(seed), 4), corruption.wholes(files), few):
+            for damage in damages:
+                search.one(damage)
+                if search.problems:
+                    how = search.problems[0].splitlines()[-1].strip()
+                    return Caught(planted.name, planted.by, tried + search.count, f"{damage.what}: {how}")
+        tried += search.count
+    return None

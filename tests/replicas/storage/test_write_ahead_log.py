@@ -1,0 +1,366 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The log while it grows: one batch, one write, one sync; segments come and go; nothing grows for ever."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import random
+import threading
+
+import pytest
+
+from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised
+from replicas.storage import Storage, StorageFailed, batches
+from replicas.storage.files import SECTOR
+from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry
+from replicas.storage.segments import ZEROING_SLICE_BYTES
+from tests.faults.sim.core.disk import SimulatedDisk
+from tests.replicas.storage.harness import (
+    INCARNATION,
+    SEGMENT_BYTES,
+    accepted,
+    formatted,
+    header,
+    open_storage,
+    reopen,
+    take_snapshot,
+    view_of,
+)
+
+
+def segments(disk: SimulatedDisk) -> list[str]:
+    return [name for name in disk.names() if name.startswith("log-")]
+
+
+def test_a_batch_is_one_write_and_one_sync() -> None:
+    """However many records it has: the price of a sync is paid once."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    before = disk.operations
+    storage.sync([Promised(Ballot(1, 1)), accepted(1), accepted(2), ChosenTo(1)])
+    assert disk.operations == before + 2
+    view = view_of(reopen(disk))
+    assert view.promised == Ballot(1, 1)
+    assert view.entries == (accepted(1), accepted(2))
+
+
+def test_a_sync_without_anything_to_write_costs_nothing() -> None:
+    """An idle replica leaves its disk alone."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    before = disk.operations
+    storage.sync([])
+    assert disk.operations == before
+
+
+def test_what_is_chosen_rides_along() -> None:
+    """Nobody waits for it, so it makes no batch; the next one carries it."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(1), accepted(2)])
+    before = disk.operations
+    storage.sync([ChosenTo(2)])
+    assert disk.operations == before
+    assert reopen(disk).recovered.durable.chosen == 0
+    storage = reopen(disk)
+    storage.sync([ChosenTo(2)])
+    storage.sync([accepted(3)])
+    assert reopen(disk).recovered.durable.chosen == 2
+
+
+def test_the_latest_value_of_a_slot_wins() -> None:
+    """Within a batch, and from batch to batch."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(1, b"a"), accepted(2, b"b"), accepted(1, b"c", Ballot(2, 2))])
+    assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"b"))
+    storage = reopen(disk)
+    storage.sync([accepted(2, b"d", Ballot(3, 1))])
+    assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"d", Ballot(3, 1)))
+
+
+def test_our_own_mistakes_are_asserted() -> None:
+    """A gap in the log, a promise that goes down, two syncs at a time: each would be silent loss later."""
+    storage = formatted(SimulatedDisk(random.Random(0)))
+    storage.sync([Promised(Ballot(3, 1))])
+    with pytest.raises(AssertionError, match="gap"):
+        storage.sync([accepted(2)])
+    with pytest.raises(AssertionError, match="below the promised"):
+        storage.sync([Promised(Ballot(2, 9))])
+    with pytest.raises(AssertionError):
+        storage.sync([accepted(0)])
+    with pytest.raises(AssertionError):
+        storage.sync(["what is this"])  # type: ignore[list-item]
+
+
+def test_a_second_sync_at_the_same_time_is_a_mistake() -> None:
+    """It is refused, and harms neither the sync under way nor the next."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    under_way, go_on = threading.Event(), threading.Event()
+
+    def wait_here() -> None:
+        disk.observer = None
+        under_way.set()
+        assert go_on.wait(10)
+
+    disk.observer = wait_here
+    worker = threading.Thread(target=storage.sync, args=([accepted(1)],))
+    worker.start()
+    assert under_way.wait(10)
+    with pytest.raises(AssertionError, match="two syncs"):
+        storage.sync([accepted(2)])
+    go_on.set()
+    worker.join()
+    assert view_of(open_storage(_copy(disk))).entries == (accepted(1),)
+    storage.sync([accepted(2)])
+    assert view_of(reopen(disk)).entries == (accepted(1), accepted(2))
+
+
+def _copy(disk: SimulatedDisk) -> SimulatedDisk:
+    return disk.clone(random.Random(0))
+
+
+# --- segments ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_segment_made_ahead_leaves_nothing_to_zero() -> None:
+    """With `prepare` called now and then, the sync that changes segments is a write and a sync like any other."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    before = disk.operations
+    while storage.prepare():
+        pass
+    assert disk.operations > before
+    assert len(segments(disk)) == 2
+    before = disk.operations
+    assert not storage.prepare()
+    assert disk.operations == before
+    for slot in range(1, 41):
+        while storage.prepare():
+            pass
+        before = disk.operations
+        storage.sync([accepted(slot, b"v" * 300)])
+        assert disk.operations == before + 2
+    assert storage.log_bytes > SEGMENT_BYTES
+
+
+def test_the_next_segment_is_due_once_half_of_the_last_is_used() -> None:
+    """Once for each segment, and after a restart too: an idle group takes no second one."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    assert not storage.segment_due
+    slot = prepared = 0
+    while len(segments(disk)) < 4:
+        slot += 1
+        storage.sync([accepted(slot, b"v" * 300)])
+        if storage.segment_due:
+            storage.close()
+            storage = Storage.open(disk, segment_bytes=SEGMENT_BYTES)
+            assert storage.segment_due
+            assert storage.log_bytes % SEGMENT_BYTES > SEGMENT_BYTES // 2
+            while storage.prepare():
+                pass
+            prepared += 1
+            assert not storage.segment_due
+    assert prepared == 3
+
+
+@pytest.mark.parametrize("first", ["prepare", "sync"])
+def test_a_segment_is_made_by_one_thread_at_a_time(first: str) -> None:
+    """Whoever comes in the middle of a slice waits for its end: a sync that needs the segment now, or who makes it
+    ahead. (The short wait here only lets a thread come to grief that does not wait.)
+    """
+    moments = 0
+    for moment in itertools.count():
+        disk = SimulatedDisk(random.Random(moment))
+        storage = formatted(disk)
+        storage.sync([accepted(1, b"x" * 3_600)])
+        large = [accepted(2, b"x" * 3_600), accepted(3, b"y" * 3_600)]  # it needs the next segment
+        calls = [storage.prepare, functools.partial(storage.sync, large)]
+        beside = threading.Thread(target=calls[first == "prepare"])
+        left = moment
+
+        def strike(disk: SimulatedDisk = disk, beside: threading.Thread = beside) -> None:
+            nonlocal left
+            left -= 1
+            if left < 0:
+                disk.observer = None
+                beside.start()
+                beside.join(0.05)
+
+        disk.observer = strike
+        calls[first == "sync"]()
+        disk.observer = None
+        if left >= 0:
+            break
+        beside.join()
+        storage.sync([accepted(4)])
+        assert [told.slot for told in view_of(reopen(disk)).entries] == [1, 2, 3, 4]
+        moments += 1
+    assert moments >= 4
+
+
+def test_making_a_segment_is_sliced() -> None:
+    """No step zeroes more than a slice, and a sync that comes too early makes the rest itself."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = Storage.open(disk, segment_bytes=3 * ZEROING_SLICE_BYTES)
+    storage.format(INCARNATION)
+    sizes = []
+    while storage.prepare():
+        sizes.append(len(disk.contents("log.next")))
+    assert sizes == [ZEROING_SLICE_BYTES, 2 * ZEROING_SLICE_BYTES]
+    assert len(disk.contents("log-0000000002")) == 3 * ZEROING_SLICE_BYTES
+    storage.sync([accepted(1, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
+    assert storage.prepare()
+    storage.sync([accepted(2, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
+    storage.sync([accepted(3, b"v" * (3 * ZEROING_SLICE_BYTES - 1000))])
+    assert len(view_of(reopen(disk)).entries) == 3
+
+
+def test_a_new_directory_is_made_in_as_many_steps_whatever_a_segments_size_is() -> None:
+    """Each sync may take long on a busy disk, and whoever starts a replica waits for all of them."""
+    steps = []
+    for slices in (1, 9):
+        disk = SimulatedDisk(random.Random(0))
+        seen: list[None] = []
+        disk.observer = lambda seen=seen: seen.append(None)
+        Storage.open(disk, segment_bytes=slices * ZEROING_SLICE_BYTES).format(INCARNATION)
+        steps.append(len(seen))
+    assert steps[0] == steps[1]
+
+
+@pytest.mark.parametrize("prepared", [False, True])
+def test_a_batch_larger_than_a_segment_gets_one_of_its_own(prepared: bool) -> None:
+    """A segment's size is no limit of what can be said."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    while prepared and storage.prepare():
+        pass
+    large = random.Random(1).randbytes(5 * SEGMENT_BYTES)
+    storage.sync([accepted(1), accepted(2, large)])
+    storage.sync([accepted(3)])
+    assert view_of(reopen(disk)).entries == (accepted(1), accepted(2, large), accepted(3))
+
+
+def test_a_segment_made_ahead_is_used_after_a_restart() -> None:
+    """What was zeroed need not be zeroed again; what does not fit the size asked for now is made anew."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    while storage.prepare():
+        pass
+    storage = reopen(disk)
+    before = disk.operations
+    assert not storage.prepare()
+    assert disk.operations == before
+    disk.kill()
+    storage = Storage.open(disk, segment_bytes=2 * SEGMENT_BYTES)
+    assert storage.prepare() is False  # one slice is enough for it
+    assert len(disk.contents("log-0000000002")) == 2 * SEGMENT_BYTES
+
+
+def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
+    """Whatever was dropped, the newest batch says what was promised."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([Promised(Ballot(9, 2))])
+    for slot in range(1, 101):
+        storage.sync([accepted(slot, b"v" * 200)])
+    many = len(segments(disk))
+    assert many >= 7
+    take_snapshot(storage, 50)
+    assert many // 2 - 2 < len(segments(disk)) < many // 2 + 2
+    take_snapshot(storage, 100)
+    assert len(segments(disk)) <= 2
+    storage = reopen(disk)
+    view = view_of(storage)
+    assert view.promised == Ballot(9, 2)
+    assert view.entries == ()
+    storage.sync([accepted(101)])
+    assert view_of(reopen(disk)).entries == (accepted(101),)
+
+
+def test_dropping_goes_on_where_it_was_cut_short() -> None:
+    """A restart drops what the snapshot covers."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    for slot in range(1, 101):
+        storage.sync([accepted(slot, b"v" * 200)])
+    writer = storage.begin_snapshot(header(100))
+    many = len(segments(disk))
+    while storage.snapshot is None:
+        assert writer.advance()
+    assert writer.advance()
+    assert len(segments(disk)) == many - 1
+    reopen(disk)
+    assert len(segments(disk)) <= 2
+
+
+def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
+    """With a snapshot now and then, nothing grows: neither files, nor segments, nor what is kept in memory."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = Storage.open(disk, segment_bytes=256 * 1024)
+    storage.format(INCARNATION)
+    ballot, most = Ballot(1, 1), 0
+    for first in range(1, 1_000_001, 500):
+        storage.sync([Entry(slot, ballot, 1, b"twenty bytes of data") for slot in range(first, first + 500)])
+        storage.prepare()
+        if first % 20_000 == 1:
+            take_snapshot(storage, first)
+        most = max(most, disk.used_bytes())
+    assert most < 3 * 1024 * 1024
+    assert storage._log is not None
+    assert len(storage._log._segments) < 10
+    recovered = view_of(reopen(disk))
+    assert recovered.entries[-1].slot == 1_000_000
+
+
+# --- bytes ------------------------------------------------------------------------------------------------------------
+
+
+def test_records_survive_their_bytes() -> None:
+    """Every kind, the empty value and large numbers."""
+    stored = [
+        Entry(1, Ballot(0, 0), 0, b""),
+        Entry(2**63, Ballot(2**64 - 1, 2**64 - 1), 255, b"\0" * 700),
+        Doubtful(3, 2**40),
+        Entry(4, Ballot(1, 2), 3, bytes(range(256))),
+    ]
+    encoded = [encode_doubtful(one) if isinstance(one, Doubtful) else encode_entry(one) for one in stored]
+    assert list(decode_all(b"".join(encoded))) == stored
+    assert list(decode_all(b"".join(encoded)[:-1])) == stored[:-1]
+
+
+@pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])
+def test_a_batch_survives_its_sectors(length: int) -> None:
+    """Header, body and zeros at every length around a sector's end."""
+    for extra in range(-2, 3):
+        body = random.Random(length).randbytes(max(0, length + extra))
+        sectors, chain = batches.encode(
+            body,
+            batches.sectors_for(len(body)),
+            number=7,
+            segment=3,
+            promised=(4, 5),
+            chosen=6,
+            first=1,
+            last=9,
+            previous=b"p" * 16,
+        )
+        assert len(sectors) == batches.sectors_for(len(body)) * SECTOR
+        assert len(sectors) % SECTOR == 0
+        batch = batches.read(b"\1" * SECTOR + sectors + bytes(SECTOR), SECTOR)
+        assert batch is not None
+        assert batch.body == body
+        assert batch.header == batches.Header(
+            7, 6, 3, len(sectors) // SECTOR, len(body), (4, 5), 6, 1, 9, b"p" * 16, chain
+        )
+        assert all(batches.stamp_at(sectors, at) == 7 for at in range(0, len(sectors), SECTOR))
+
+
+def test_a_closed_storage_refuses() -> None:
+    storage = formatted(SimulatedDisk(random.Random(0)))
+    storage.close()
+    with pytest.raises(StorageFailed, match="not open"):
+        storage.sync([accepted(1)])

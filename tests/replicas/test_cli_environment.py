@@ -1,0 +1,484 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the machine around a replica may do to it: files in its way, descriptors that are not there, readers that do not
+read. A replica that is told no by its surroundings says so, and neither harms what is not its own nor stops serving.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import logging
+import os
+import re
+import select
+import selectors
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dthreading.wire.messages import Role
+from replicas.daemon.process.log_output import WAITING_MAX, _Handler, _Writer, log
+from replicas.daemon.settings.options import BadOptions, parse
+from replicas.daemon.sockets import listener
+from tests.call_helpers import until
+from tests.cluster import ROOT, Cluster
+from tests.raw_client import Raw, secret_in
+
+TIMEOUT_S = 30
+
+
+def serve(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str]:
+    """Run the server until it ends by itself."""
+    return subprocess.run(
+        [sys.executable, "-m", "replicas.cli", *arguments],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "XDG_STATE_HOME": str(folder)},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
+
+
+# --- files in its way
+
+
+def test_a_file_in_the_place_of_the_socket_stays(tmp_path: Path) -> None:
+    """It is refused; the end of a start that was refused must not clear away what it refused to touch."""
+    tmp_path.chmod(0o700)
+    precious = tmp_path / "precious"
+    precious.write_text("a thesis")
+    result = serve("--memory", "--listen", f"unix:{precious}")
+    assert result.returncode == 2
+    assert "there is something there that is not a socket" in result.stderr
+    assert precious.read_text() == "a thesis"
+
+
+def test_the_socket_of_a_living_replica_stays(tmp_path: Path) -> None:
+    """Somebody starts a second replica at the address of the first: the first can be reached as before."""
+    tmp_path.chmod(0o700)
+    path = tmp_path / "socket"
+    with socket.socket(socket.AF_UNIX) as living:
+        living.bind(str(path))
+        living.listen()
+        result = serve("--memory", "--listen", f"unix:{path}")
+        assert result.returncode == 2
+        assert "another process listens there already" in result.stderr
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(path))
+
+
+def test_a_replica_whose_directory_was_moved_away_says_how_it_is() -> None:
+    """It goes on, since its files are open; whoever asks it for its status is not left without an answer."""
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        node.data.rename(cluster.directory / "moved")
+        status = node.ask("status")
+        assert status["role"] == "leader"
+        assert status["disk_bytes"] == 0
+
+
+NOBODY = 65534
+AS_NOBODY = f"""
+import concurrent.futures.thread, encodings.idna, os, sys
+from replicas import cli
+from replicas.daemon import distribution, lifecycle
+from replicas.daemon.disk import offline
+from replicas.daemon.settings import options
+distribution.version(), distribution.foreign_package()  # imports that nobody might not be allowed
+if os.geteuid() == 0:
+    os.setgid({NOBODY})
+    os.setuid({NOBODY})
+sys.exit(cli.main(sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--check {closed}/data",
+        "--check {closed}",
+        "--recover-unsafe {closed}/data --data-dir {open}/new",
+        "--recover-unsafe {open} --data-dir {closed}/new",
+        "--join 127.0.0.1:1 --memory --listen 127.0.0.1:0 --secret-file {closed}/secret",
+    ],
+)
+def test_a_place_that_its_user_may_not_enter_is_named(options: str) -> None:
+    """As happens to whoever forgets that the directory is the service's, and not his."""
+    with tempfile.TemporaryDirectory() as base:
+        place = {"closed": Path(base) / "closed", "open": Path(base) / "open"}
+        for path in place.values():
+            path.mkdir()
+        for path in (Path(base), place["open"]):
+            path.chmod(0o755)
+        place["closed"].chmod(0)
+        result = subprocess.run(
+            [sys.executable, "-c", AS_NOBODY, *options.format(**place).split()],
+            cwd=ROOT,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+        place["closed"].chmod(0o700)
+    assert result.returncode == 2, result.stderr
+    (line,) = result.stderr.splitlines()
+    assert line.startswith("dthreading-server: ")
+    assert str(place["closed"]) in line
+    assert "Permission denied" in line
+
+
+def test_a_directory_whose_name_is_no_text_is_as_good_as_another(tmp_path: Path) -> None:
+    """Names of files are bytes. Who asked for the status of a replica in such a directory ended it."""
+    data = Path(os.fsdecode(os.fsencode(tmp_path / "data") + b"\xff"))
+    with started(tmp_path, subprocess.DEVNULL, "--data-dir", str(data)) as (process, address):
+        with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
+            assert operator.ask("status")["directory"] == f"{tmp_path / 'data'}\\xff"
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(TIMEOUT_S) == 0
+
+
+def test_a_port_that_a_connection_has_for_a_moment_is_waited_for(tmp_path: Path) -> None:
+    """The system gives a port of the usual range to any outgoing connection while its replica is away. The exit code
+    of an address that is taken says that no restart is worth the while.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
+        outgoing.bind(("127.0.0.1", 0))
+        outgoing.connect(somebody.getsockname())
+        port = outgoing.getsockname()[1]
+        words = [sys.executable, "-m", "replicas.cli", "--memory", "--listen", f"127.0.0.1:{port}"]
+        words += ["--secret-file", str(tmp_path / "secret")]
+        with subprocess.Popen(
+            words, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}, stderr=subprocess.PIPE, text=True
+        ) as process:
+            try:
+                assert process.stderr is not None
+                assert f"a connection of another program has port {port}" in process.stderr.readline()
+                outgoing.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # gone at once
+                outgoing.close()
+                assert any(f"at 127.0.0.1:{port}" in line for line in process.stderr)
+                process.send_signal(signal.SIGTERM)
+                assert process.wait(TIMEOUT_S) == 0
+            finally:
+                process.kill()
+
+
+def test_a_port_that_a_connection_keeps_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "TAKEN_S", 0.0)
+    with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
+        outgoing.bind(("127.0.0.1", 0))
+        outgoing.connect(somebody.getsockname())
+        address = "{}:{}".format(*outgoing.getsockname())
+        with pytest.raises(BadOptions, match=f"cannot listen on {address}: a connection of another program"):
+            listener.listen(parse(["--listen", address, "--memory"], {}))
+
+
+# --- readers that do not read, and descriptors that are not there
+
+
+@pytest.fixture
+def stuck() -> Iterator[tuple[int, int]]:
+    """Both ends of a pipe that is full, since nobody reads it."""
+    reading, writing = os.pipe()
+    for end in (reading, writing):
+        os.set_blocking(end, False)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writing, bytes(4096))
+    os.set_blocking(writing, True)  # as a supervisor's pipe is
+    yield reading, writing
+    os.close(reading)
+    os.close(writing)
+
+
+def drained(reading: int) -> str:
+    """All that is in the pipe now, without what filled it."""
+    parts = []
+    with contextlib.suppress(BlockingIOError):
+        while part := os.read(reading, 65536):
+            parts.append(part)
+    return b"".join(parts).replace(b"\0", b"").decode()
+
+
+@contextlib.contextmanager
+def started(folder: Path, stderr: int, *options: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """A replica whose log goes there, and its address, once it is ready. It does not outlive the test."""
+    words = [sys.executable, "-m", "replicas.cli", "--listen", "127.0.0.1:0"]
+    words += ["--secret-file", str(folder / "secret"), *options]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(
+        words, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True
+    ) as process:
+        try:
+            assert process.stdout is not None
+            with selectors.DefaultSelector() as selector:
+                selector.register(process.stdout, selectors.EVENT_READ)
+                assert selector.select(TIMEOUT_S), "it waits for the reader of its log"
+            address = re.search(r" at (\S+), ", process.stdout.readline())
+            assert address is not None
+            yield process, address[1]
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_a_reader_of_the_log_that_stands_still_stops_nobody(
+    stuck: tuple[int, int], tmp_path: Path, as_json: bool
+) -> None:
+    """A supervisor that hangs, a pager that was left open, a terminal that was stopped: the replica serves on, and its
+    log goes on when it is read again.
+    """
+    reading, writing = stuck
+    with started(tmp_path, writing, "--memory", *(["--log-json"] if as_json else [])) as (process, address):
+        with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
+            assert operator.ask("status")["replica"] == 1
+        lines = drained(reading).splitlines()
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(TIMEOUT_S) == 0
+        lines += drained(reading).splitlines()
+    assert "replica 1 of the group" in lines[0]
+    assert "stopped" in lines[-1]
+    assert not as_json or json.loads(lines[-1])["level"] == "info"
+
+
+def test_what_hangs_on_its_way_arrives_whole() -> None:
+    """A full pipe takes a part of a line; the rest of it follows, and nothing comes in between."""
+    reading, writing = os.pipe()
+    try:
+        room = fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
+        writer = _Writer(writing, "utf-8")
+        assert writer.write("x" * room + "y\n")
+        assert writer.write("and another\n")
+        assert os.read(reading, room) == b"x" * room
+        until(lambda: not writer._waiting)
+        assert os.read(reading, room) == b"y\nand another\n"
+    finally:
+        os.close(reading)
+        os.close(writing)
+
+
+def test_a_log_says_how_much_is_missing() -> None:
+    """Only so many lines wait for a reader who comes back."""
+    reading, writing = os.pipe()
+    try:
+        fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
+        writer = _Writer(writing, "utf-8")
+        handler = _Handler(writer)
+        for number in range(WAITING_MAX + 7):
+            handler.emit(log.makeRecord(log.name, logging.INFO, "", 0, "%s", (f"{number} " + "x" * 4096,), None))
+        came = ""
+        while writer._waiting:
+            if select.select([reading], [], [], 0.01)[0]:  # the last line may have been written already
+                came += os.read(reading, 65536).decode()
+        handler.emit(log.makeRecord(log.name, logging.INFO, "", 0, "the next", (), None))
+        while not came.endswith("the next\n"):
+            came += os.read(reading, 65536).decode()
+        *lines, note, _ = came.splitlines()
+        assert [line.split()[0] for line in lines] == [str(number) for number in range(WAITING_MAX)]
+        assert note == "7 lines were left out, since nobody read what stood here"
+    finally:
+        os.close(reading)
+        os.close(writing)
+
+
+def test_a_terminal_that_nobody_reads_stops_nobody() -> None:
+    """It says that there is room as long as there is any, takes what fits of a line, and blocks for the rest."""
+    master, terminal = os.openpty()
+    writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
+    try:
+
+        def fill() -> None:
+            while writer.write(line):
+                pass
+
+        filling = threading.Thread(target=fill, daemon=True)
+        filling.start()
+        filling.join(TIMEOUT_S)
+        assert not filling.is_alive()
+        until(lambda: os.read(master, 65536) and writer.write("read again\n"))
+    finally:
+        os.close(master)
+        until(lambda: not writer._waiting)  # or its thread would write the rest to the next owner of that descriptor
+        os.close(terminal)
+
+
+def test_a_refusal_waits_for_no_reader(stuck: tuple[int, int]) -> None:
+    words = [sys.executable, "-m", "replicas.cli", "--listen", "0.0.0.0:0"]
+    with subprocess.Popen(words, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}, stderr=stuck[1]) as process:
+        try:
+            assert process.wait(TIMEOUT_S) == 2
+        finally:
+            process.kill()
+
+
+def listens(path: Path) -> bool:
+    """Whether anybody does. The file is there before that."""
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(str(path)) == 0
+
+
+def test_a_process_that_is_started_without_descriptors_gives_their_numbers_to_no_file(tmp_path: Path) -> None:
+    """The interpreter and the C library write what they have to complain of to descriptor 2, whatever that is."""
+    shell = 'exec 0<&- 1<&- 2<&-; exec "$0" -m replicas.cli --listen "unix:$1" --data-dir "$2"'
+    tmp_path.chmod(0o700)
+    address = tmp_path / "socket"
+    words = ["/bin/sh", "-c", shell, sys.executable, str(address), str(tmp_path / "data")]
+    with subprocess.Popen(words, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}) as process:
+        try:
+            until(lambda: listens(address))
+            with Raw(f"unix:{address}", None, Role.ADMIN) as operator:
+                assert operator.ask("status")["replica"] == 1
+            for number in range(3):
+                assert Path(f"/proc/{process.pid}/fd/{number}").readlink() == Path(os.devnull)
+            process.send_signal(signal.SIGTERM)
+            assert process.wait(TIMEOUT_S) == 0
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("place", "options", "code"), [("lifecycle.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
+)
+def test_an_interrupt_is_no_accident_whenever_it_comes(place: str, options: str, code: int) -> None:
+    """To read a large directory takes long enough for somebody to think better of it."""
+    program = (
+        "import signal, sys; from replicas import cli;"
+        "from replicas.daemon import lifecycle; from replicas.daemon.disk import offline;"
+        f"{place} = lambda *_: signal.raise_signal(signal.SIGINT);"
+        f"sys.exit(cli.main({options.split()}))"
+    )
+    result = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
+    assert (result.returncode, result.stderr) == (code, "dthreading-server: interrupted\n")
+
+
+def test_an_interrupted_question_is_no_accident() -> None:
+    program = (
+        "import signal, sys; from dthreading.commands import cli, status;"
+        "status.ask_all = lambda *_: signal.raise_signal(signal.SIGINT); sys.exit(cli.main(['status']))"
+    )
+    result = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
+    assert (result.returncode, result.stderr) == (130, "dthreading: interrupted\n")
+
+
+# --- answers that nobody can be given
+
+
+@pytest.fixture(scope="module")
+def group() -> Iterator[Cluster]:
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+def asked(cluster: Cluster, *command: str, output: str) -> subprocess.CompletedProcess[str]:
+    """What a shell makes of `dthreading ... > output`."""
+    words = [sys.executable, "-m", "dthreading.commands", *command]
+    with Path(output).open("w") as file:
+        return subprocess.run(
+            words,
+            cwd=ROOT,
+            env=cluster.client_environment(),
+            stdout=file,
+            stderr=subprocess.PIPE,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+
+
+@pytest.mark.parametrize(
+    ("command", "unbuffered"),
+    [("status", ""), ("status", "1"), ("locks --json", ""), ("members list", ""), ("members transfer-leader 1", "")],
+)
+def test_an_answer_that_cannot_be_written_is_one_sentence(group: Cluster, command: str, unbuffered: str) -> None:
+    group.terms.environment["PYTHONUNBUFFERED"] = unbuffered
+    result = asked(group, *command.split(), output="/dev/full")
+    assert result.stderr == "dthreading: the answer cannot be written: No space left on device\n"
+    assert result.returncode == 1
+
+
+def test_without_a_standard_output_nothing_is_written_and_nothing_breaks(group: Cluster) -> None:
+    words = ["/bin/sh", "-c", 'exec "$0" -m dthreading.commands status >&-', sys.executable]
+    result = subprocess.run(
+        words,
+        cwd=ROOT,
+        env=group.client_environment(),
+        stderr=subprocess.PIPE,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_an_examination_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
+    with Cluster(1, directory=tmp_path / "group") as cluster:
+        (node,) = cluster.nodes
+        node.kill()
+        words = [sys.executable, "-m", "replicas.cli", "--check", str(node.data)]
+        environment = {**cluster.terms.environment, "PYTHONUNBUFFERED": ""}
+        for output, why in (("/dev/full", "No space left on device"), ("", "Broken pipe")):
+            reading, writing = os.pipe()
+            os.close(reading)
+            with Path(output).open("w") if output else os.fdopen(writing, "w") as file:
+                result = subprocess.run(
+                    words, cwd=ROOT, env=environment, stdout=file, stderr=subprocess.PIPE, text=True, check=False
+                )
+            assert result.stderr == f"dthreading-server: what was found cannot be written: {why}\n"
+            assert result.returncode == 1
+            with contextlib.suppress(OSError):
+                os.close(writing)
+
+
+def test_a_question_that_nobody_can_answer_is_answered_with_no(tmp_path: Path) -> None:
+    """A survivor is to be recovered from a script without a standard input."""
+    with Cluster(1, directory=tmp_path / "group") as cluster:
+        (node,) = cluster.nodes
+        node.kill()
+        shell = 'exec "$0" -m replicas.cli --recover-unsafe "$1" --data-dir "$2" <&-'
+        words = ["/bin/sh", "-c", shell, sys.executable, str(node.data), str(tmp_path / "new")]
+        result = subprocess.run(
+            words,
+            cwd=ROOT,
+            env=cluster.terms.environment,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    assert (result.returncode, result.stderr) == (2, "dthreading-server: nothing was done\n")
+    assert not (tmp_path / "new").exists()
+
+
+def test_a_directory_that_is_only_looked_at_stays_as_it_is(tmp_path: Path) -> None:
+    """Not even a lock is left in one where no replica has ever been."""
+    for files in ((), ("thesis.tex",)):
+        for name in files:
+            (tmp_path / name).write_text("precious")
+        for options in (("--check", str(tmp_path)), ("--recover-unsafe", str(tmp_path), "--data-dir", "/new", "--yes")):
+            result = serve(*options)
+            assert result.returncode == 2
+            assert result.stdout == ""
+            assert f"{tmp_path} is no replica's data directory" in result.stderr
+            assert sorted(path.name for path in tmp_path.iterdir()) == sorted(files)
+
+
+@pytest.mark.parametrize("option", ["check", "data-dir", "secret-file", "recover-unsafe", "config"])
+def test_a_path_that_is_empty_is_refused(option: str, tmp_path: Path) -> None:
+    """`--check "$DIRECTORY"` in a script, where the variable is not set, started a replica."""
+    more = ["--data-dir", str(tmp_path / "d")] if option not in {"data-dir", "check"} else []
+    result = serve(*more, f"--{option}", "", "--listen", f"unix:{tmp_path}/s", folder=tmp_path)
+    assert result.returncode == 2
+    assert f"--{option} is empty" in result.stderr

@@ -1,0 +1,297 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs of asyncio against real replicas: loops of all kinds and ends, and a group that has trouble."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT, Cluster
+from tests.system.programs import Group, Programs, home_of_a_user, state_of, until, without_a_group
+
+PATIENT = {"DTHREADING_LEASE": 120, "DTHREADING_PATIENCE": 240, "DTHREADING_NAMING": "auto"}
+"""No busy machine outlasts these."""
+
+HEAD = f"""
+        import dthreading.asyncio as asyncio
+        sys.path.append({str(ROOT)!r})
+        from tests.dthreading.asyncio.random_cancellation import Rounds, upgraded
+"""
+
+CANCELLING = f"""{HEAD}
+        import random, uvloop
+
+        async def main(rounds):
+            await upgraded()
+            say("begun")
+            while rounds.seen["cancelled"] < 400:
+                await rounds.one()
+            assert not rounds.seen["void"]
+
+        run = uvloop.run if sys.argv[1] == "uvloop" else asyncio.run
+        run(main(Rounds(sys.argv[1], random.Random(sys.argv[1]), 0.002, time.sleep)))
+"""
+
+
+def test_random_cancellations_leave_nothing_behind(group: Group, start: Programs) -> None:
+    """On asyncio's loop and on uvloop, while the leader is killed."""
+    programs = [start(CANCELLING, loop, **PATIENT) for loop in ("asyncio", "uvloop")]
+    for program in programs:
+        program.hears("begun")
+    group.cluster.leader().kill()
+    for program in programs:
+        program.ends(complains=None)
+
+
+def test_waiting_tasks_keep_no_release_out(start: Programs) -> None:
+    """More of them than an executor has threads, in several loops at once and one after the other."""
+    lines = f"""{HEAD}
+        lock = asyncio.Lock()
+        inside, served = [], []
+
+        async def request():
+            async with lock:
+                inside.append(None)
+                await asyncio.sleep(0)
+                served.append(len(inside))
+                inside.pop()
+
+        async def requests():
+            await asyncio.gather(*(request() for _ in range(50)))
+
+        def runs():
+            for _ in range(2):
+                asyncio.run(requests())
+
+        threads = [threading.Thread(target=runs) for _ in range(3)]
+        [thread.start() for thread in threads], [thread.join() for thread in threads]
+        say(len(served), max(served))
+    """
+    start(lines, **PATIENT).ends(says=("300 1",))
+
+
+def test_what_was_said_last_happens(tmp_path: Path) -> None:
+    """Though the loop is closed at once, and the program has to start its group first."""
+    lines = f"""{HEAD}
+        async def main():
+            event = asyncio.Event(name="done")
+            if sys.argv[1] == "sets":
+                event.set(), event.clear(), event.set()
+            else:
+                say(event.is_set())
+
+        asyncio.run(main())
+    """
+    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+        start(lines, "sets", **PATIENT).ends()
+        start(lines, "asks", **PATIENT).ends(says=("True",))
+
+
+def test_what_was_said_leaves_while_the_loop_is_blocked(group: Group, start: Programs) -> None:
+    """Also the last of many."""
+    lines = f"""{HEAD}
+        async def main():
+            permits = asyncio.Semaphore(0, name="permits")
+            await permits.release()
+            for _ in range(99):
+                permits.release()
+            told()
+
+        asyncio.run(main())
+    """
+    program = start(lines, **PATIENT)
+    group.until(lambda: group.row("permits").get("value") == 100)
+    program.tell()
+    program.ends()
+
+
+def test_why_says_where_tasks_stand(start: Programs) -> None:
+    """Who holds, and who waits."""
+    lines = f"""{HEAD}
+        async def main():
+            lock = asyncio.Lock(name="lock")
+            async with lock:
+                say(sys._getframe().f_lineno + 1)
+                await asyncio.create_task(wait(lock))
+
+        async def wait(lock):
+            say(sys._getframe().f_lineno + 1)
+            await lock.acquire()
+
+        asyncio.run(main())
+    """
+    program = start(lines, **PATIENT)
+    places = [f"program.py:{program.hears()}" for _ in range(2)]
+    command = [sys.executable, "-m", "dthreading.commands", "why", "lock"]
+
+    def is_told() -> bool:
+        told = subprocess.run(command, env=start.environment, capture_output=True, text=True, check=False).stdout
+        return all(place in told for place in places)
+
+    until(is_told)
+
+
+def test_ctrl_c_ends_what_waits(group: Group, start: Programs) -> None:
+    """A party leaves its barrier whole."""
+    lines = f"""{HEAD}
+        async def main():
+            await upgraded()
+            await asyncio.gather(asyncio.Barrier(2, name="barrier").wait(), asyncio.Queue(name="queue").get())
+
+        try:
+            asyncio.run(main())
+        except KeyboardInterrupt:
+            barrier = asyncio.Barrier(2, name="barrier")
+            say(barrier.broken, barrier.n_waiting)
+    """
+    program = start(lines, **PATIENT)
+    group.until_waiting("barrier", 1)
+    group.until_waiting("queue", 1)
+    program.signal(signal.SIGINT)
+    program.ends(says=("False 0",))
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_a_private_queue_goes_to_a_pool_of_processes(start: Programs, method: str) -> None:
+    """While the parent waits for it, holds a lock, and has another task waiting for that."""
+    lines = f"""{HEAD}
+        import multiprocessing
+        from concurrent.futures import ProcessPoolExecutor
+
+        lock = asyncio.Lock(name="lock")
+
+        def child(results):
+            async def main():
+                try:
+                    lock.release()
+                except RuntimeError:
+                    await results.put("it is the parent's")
+            asyncio.run(main())
+
+        async def main():
+            results = asyncio.Queue()
+            with ProcessPoolExecutor(1, multiprocessing.get_context(sys.argv[1])) as pool:
+                async with lock:
+                    waiting = asyncio.create_task(lock.acquire())
+                    work = asyncio.get_running_loop().run_in_executor(pool, child, results)
+                    say(await results.get())
+                    await work
+                    assert not waiting.done()
+                await waiting
+
+        if __name__ == "__main__":
+            asyncio.run(main())
+    """
+    start(lines, method, options=("-Wignore::DeprecationWarning",), **PATIENT).ends(says=("it is the parent's",))
+
+
+def test_a_forked_child_gives_no_permit_of_its_parents(start: Programs) -> None:
+    """When it comes to the end of the parent's block."""
+    lines = f"""{HEAD}
+        async def main():
+            permits = asyncio.Semaphore(1, name="permits")
+            try:
+                async with permits:
+                    if os.fork():
+                        os.wait()
+                        say(permits.locked())
+                        return
+            except threading.LockLost:
+                say("the parent's")
+            os._exit(0)
+
+        asyncio.run(main())
+    """
+    start(lines, options=("-Wignore::DeprecationWarning",), **PATIENT).ends(says=("the parent's", "True"))
+
+
+@pytest.mark.parametrize("way", ["awaited", "in a task of its own"])
+def test_a_subprocess_of_uvloop_shares_nothing(start: Programs, way: str) -> None:
+    """It runs the hooks of a fork. A fork under it shares as ever."""
+    lines = f"""{HEAD}
+        import uvloop
+
+        async def main():
+            waiting, item = queue.Queue(), ["item"]
+            waiting.put(item), waiting.put(item)
+            begun = asyncio.get_running_loop().subprocess_exec(asyncio.SubprocessProtocol, "true")
+            transport, _ = await (begun if sys.argv[1] == "awaited" else asyncio.ensure_future(begun))
+            transport.close()
+            say(waiting.get() is item)
+            if not os.fork():
+                os._exit(0)
+            say(waiting.get() is item)
+
+        uvloop.run(main())
+    """
+    start(lines, way, options=("-Wignore",), **PATIENT).ends(says=("True", "False"), complains=None)
+
+
+def test_a_group_that_is_away_holds_no_loop_up(tmp_path: Path) -> None:
+    """What is awaited can be cancelled, what answers gives up, and what was said happens when it is back."""
+    lines = f"""{HEAD}
+        async def main():
+            event, jobs, lock = asyncio.Event(name="event"), asyncio.Queue(name="jobs"), asyncio.Lock(name="lock")
+            await upgraded()
+            await jobs.put("first")
+            say("connected"), told()
+            said = event.set()
+            for call in lock.acquire(), jobs.get(), jobs.put("second"):
+                try:
+                    await asyncio.wait_for(call, 0.01)
+                except TimeoutError:
+                    say("in vain")
+            for call in event.is_set, jobs.get_nowait, lambda: asyncio.Queue(name="other").put_nowait(1):
+                try:
+                    call()
+                except threading.DThreadingError as error:
+                    say(type(error).__name__, "an event loop is not held up" in str(error))
+            await said
+            say(*await asyncio.to_thread(lambda: (event.is_set(), lock.locked(), jobs.get_nowait(), jobs.qsize())))
+
+        asyncio.run(main())
+    """
+    with Cluster(1, memory=True) as cluster, Programs(cluster.client_environment(), tmp_path) as start:
+        (replica,) = cluster.nodes
+        program = start(lines, DTHREADING_LEASE=120)
+        program.hears("connected")
+        replica.signal(signal.SIGSTOP)
+        until(lambda: state_of(replica.process.pid) == "T")
+        program.tell()
+        program.hears(*["in vain"] * 3, *["GroupUnreachable True"] * 2, "OutcomeUnknown True")
+        replica.signal(signal.SIGCONT)
+        program.ends(says=("True False first 0",), complains=None)
+
+
+def test_what_cannot_be_said_for_a_lease_is_given_up(tmp_path: Path, nobody: str) -> None:
+    """Who awaits it hears so; else the log does, and the process ends."""
+    lines = f"""{HEAD}
+        async def main():
+            try:
+                await asyncio.Event(name="awaited").set()
+            except threading.GroupUnreachable:
+                say("unreachable")
+            asyncio.Event(name="left").set()
+
+        asyncio.run(main())
+    """
+    with Cluster(1, memory=True) as cluster, Programs(cluster.client_environment(), tmp_path) as start:
+        program = start(lines, DTHREADING_SERVERS=nobody, DTHREADING_LEASE=1)
+        program.ends(says=("unreachable",), complains="set of Event 'left'")
+
+
+def test_the_import_loads_next_to_nothing(start: Programs) -> None:
+    """And private objects nothing that a call needs."""
+    lines = """if True:
+        import asyncio, sys
+        before = set(sys.modules)
+        import dthreading.asyncio
+        assert len(set(sys.modules) - before) < 12, set(sys.modules) - before
+        (lambda: dthreading.asyncio.Queue())()
+        assert "dthreading._client.calls.client" not in sys.modules
+    """
+    start.run(["-c", lines], **PATIENT).ends()

@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A replica that runs on while its machine gets another address, as after a change of the network or a new lease."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from dthreading.testing.machines import Machines
+from tests.system.machines.group import SECRET, empty
+
+
+def test_a_replica_is_found_at_the_new_address_of_its_name(machines: Machines, tmp_path: Path) -> None:
+    """Nobody starts it again; the name means another address, and that is all. It may be the former one again."""
+    server, client = (empty(machines, name) for name in ("server", "client"))
+    names = tmp_path / "hosts"
+    names.write_text(f"127.0.0.1 localhost\n{server.address} locks\n")
+    server.run("dthreading", "secret")
+    client.put(server.folder / SECRET, str(SECRET))
+    inside = ("unshare", "--mount", "sh", "-c", f'mount --bind {names} /etc/hosts && exec "$@"', "sh")
+    replica = server.start(*inside, "dthreading-server", "--listen", "locks:7450")
+    lock = ("python", "-c", "import dthreading; dthreading.Lock(name='orders').acquire()")
+    client.environment["DTHREADING_SERVERS"] = "locks:7450"
+    client.run(*inside, *lock)
+    for address in ("10.77.1.1", server.address):
+        server.host.move(address)
+        names.write_text(f"127.0.0.1 localhost\n{address} locks\n")
+        client.run(*inside, *lock)
+        replica.wait_for(f"listens at {address} from now on")

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Ways that end without a word: a router forgets a connection, a program's host has another address, the leader is cut
+off in one direction or in both. Programs go on all the same.
+
+Their lease is as long as there are any, and longer than any test may take. So whoever finds out does so by the
+connection.
+"""
+
+from __future__ import annotations
+
+from dthreading.testing.machines import Machines
+from tests.system.machines.group import OperatedGroup
+
+LEASE_S = 3600
+
+TURNS = """
+import logging, sys
+logging.basicConfig()
+import dthreading
+lock = dthreading.Lock(name="orders")
+for _ in sys.stdin:
+    with lock:
+        print("has it", flush=True)
+        sys.stdin.readline()
+    print("gave it back", flush=True)
+"""
+
+
+def test_a_way_that_ends_without_a_word_is_found_out_long_before_the_lease(machines: Machines) -> None:
+    """Of those who call and of those who only wait; of replicas that have nothing to say to each other, too."""
+    group = OperatedGroup(machines)
+    group.start()
+    clients = [group.client(name) for name in ("one", "two")]
+    one, two = (client.start("python", "-c", TURNS, env={"DTHREADING_LEASE": str(LEASE_S)}) for client in clients)
+
+    def move() -> None:
+        for number, client in enumerate(clients, 1):
+            client.host.move(f"10.77.1.{number}")
+
+    def silence() -> None:
+        group.leader().host.cut(arriving=False)
+
+    def cut() -> None:
+        machines.network.mend()
+        group.leader().cut()
+
+    one.send()
+    one.wait_for("has it")
+    two.send()
+    group.leader()
+    machines.network.delay(0.010)
+    for lose in (machines.network.forget, move, silence, cut):
+        lose()
+        one.send()
+        one.wait_for("gave it back")
+        two.wait_for("has it")
+        one.send()
+        one, two = two, one
+    warnings = (one.stderr + two.stderr).splitlines()
+    assert all(line.startswith("WARNING:dthreading:no replica has answered for ") for line in warnings), warnings

@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs on another machine that know the group's name, and replicas as the name servers to ask for it."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.testing.machines import Machines
+from tests.system.machines.group import OperatedGroup
+from tests.system.machines.test_group_setup import COUNTS
+
+
+@pytest.mark.deep
+def test_a_name_is_enough_whichever_machine_is_down(machines: Machines) -> None:
+    """Asked at port 53 of all addresses of theirs, of both kinds: an answer comes from the one that was asked."""
+    group = OperatedGroup(machines, "--domain", "locks.example.org", "--dns-listen", "[::]:53")
+    group.start()
+    client = group.client()
+    group.leader()
+    first, second, _ = (machine.host.addresses for machine in group.hosts)
+    client.environment |= {
+        "DTHREADING_SERVERS": "locks.example.org",
+        "DTHREADING_NAMESERVERS": f"{first[0]},{second[1]}",
+    }
+    client.run("python", "-c", COUNTS.format(times=10))
+    group.hosts[0].kill()
+    client.run("python", "-c", COUNTS.format(times=10))

@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A group on three machines, and clients on others: hosts are cut off, die, and come back."""
+
+from __future__ import annotations
+
+from dthreading.testing.machines import Machines
+from tests.system.machines.group import OperatedGroup, until_well
+
+COUNTS = """
+import dthreading
+lock = dthreading.Lock(name="orders")
+for _ in range({times}):
+    with lock:
+        pass
+print(lock.fence or "done", flush=True)
+"""
+
+
+def test_one_file_copied_and_one_command_a_host(machines: Machines) -> None:
+    """From three empty hosts to the first lock. By IPv6, since all other groups here have addresses of IPv4."""
+    group = OperatedGroup(machines)
+    group.servers = ",".join(f"[{machine.host.addresses[1]}]:7450" for machine in group.hosts)
+    group.start()
+    client = group.client()
+    client.run("python", "-c", COUNTS.format(times=10))
+    until_well(client)
+    assert client.run("dthreading", "status").stdout.count(" follower ") == 2
+    machines.network.delay(0.050)
+    client.run("python", "-c", COUNTS.format(times=1), env={"DTHREADING_LEASE": "2"})  # a try has less than it takes

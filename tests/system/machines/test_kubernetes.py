@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The StatefulSet that we ship: it fits Kubernetes' own schema, and its pods do here what they would do there.
+
+A pod is a host with a name. After a restart it has its disk and its name as before, and another address.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from dthreading.testing.machines import Machine, Machines, Program
+from tests.system.machines.group import ROOT, empty
+
+FILE = ROOT / "deploy" / "statefulset.yaml"
+DOCUMENTS = {document["kind"]: document for document in yaml.safe_load_all(FILE.read_text())}
+SET = DOCUMENTS["StatefulSet"]["spec"]
+(CONTAINER,) = SET["template"]["spec"]["containers"]
+NAMES = [f"{DOCUMENTS['StatefulSet']['metadata']['name']}-{number}" for number in range(SET["replicas"])]
+NAMESPACE = "default"
+
+READ_ONLY = 'for at in / /tmp /var/tmp "$PWD"; do mount -o remount,bind,ro "$(findmnt -nfo TARGET -T "$at")"; done'
+
+PROBE = """
+import sys, time, urllib.request
+while True:
+    try:
+        if urllib.request.urlopen(sys.argv[1], timeout=5).status == 200:
+            break
+    except OSError:
+        time.sleep(0.1)
+"""
+
+WORK = """
+import sys, threading
+import dthreading
+lock, rounds, stopping = dthreading.Lock(name="orders"), 0, threading.Event()
+threading.Thread(target=lambda: (sys.stdin.readline(), stopping.set()), daemon=True).start()
+while not stopping.is_set():
+    with lock:
+        rounds += 1
+    if rounds == 1:
+        print("begun", flush=True)
+print("done", flush=True)
+"""
+
+
+def test_it_fits_the_schema() -> None:
+    """Of the newest Kubernetes that the validator knows; a word that Kubernetes does not know is a mistake, too."""
+    version = kubernetes_validate.latest_version()
+    for document in DOCUMENTS.values():
+        kubernetes_validate.validate(document, version, strict=True)
+
+
+def test_what_belongs_together_has_the_same_names() -> None:
+    service, pod = DOCUMENTS["Service"], SET["template"]
+    assert service["metadata"]["name"] == SET["serviceName"]
+    assert service["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
+    assert {port["port"] for port in service["spec"]["ports"]} == {port["containerPort"] for port in CONTAINER["ports"]}
+    mounted = {mount["name"] for mount in CONTAINER["volumeMounts"]}
+    claimed = {claim["metadata"]["name"] for claim in SET["volumeClaimTemplates"]}
+    assert mounted == claimed | {volume["name"] for volume in pod["spec"]["volumes"]}
+
+
+class Cluster:
+    """What Kubernetes gives pods: names, a disk each, and the secret."""
+
+    def __init__(self, machines: Machines, folder: Path) -> None:
+        self.machines = machines
+        self.replicas: dict[str, Program] = {}
+        self.folder = folder
+        self.names = folder / "hosts"
+        self.names.write_text("127.0.0.1 localhost\n")
+        self.nowhere = folder / "resolv.conf"
+        self.nowhere.write_text("")
+        self.pods = {name: self.machine(name) for name in NAMES}
+        self.pods[NAMES[0]].run("dthreading", "secret", str(folder / "secret"))
+        (folder / "secret").chmod(SET["template"]["spec"]["volumes"][0]["secret"]["defaultMode"])
+
+    def machine(self, name: str) -> Machine:
+        machine = empty(self.machines, name)
+        machine.environment["DTHREADING_SECRET_FILE"] = str(self.folder / "secret")
+        machine.environment["DTHREADING_SERVERS"] = ",".join(f"{self.name(pod)}:7450" for pod in NAMES)
+        return machine
+
+    @staticmethod
+    def name(pod: str) -> str:
+        return f"{pod}.{SET['serviceName']}.{NAMESPACE}.svc"
+
+    def told(self) -> None:
+        """The name server knows the pods that there are, ready or not."""
+        lines = [f"{self.pods[name].address} {self.name(name)}" for name in self.replicas]
+        self.names.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
+
+    def inside(self, *words: str, disk: Path | None = None) -> list[str]:
+        """A program that knows those names and no others. With a `disk` it can write there alone."""
+        binds = f"mount --bind {self.names} /etc/hosts && mount --bind {self.nowhere} /etc/resolv.conf"
+        if disk is not None:
+            assert CONTAINER["securityContext"]["readOnlyRootFilesystem"]
+            binds += f" && mount --bind {disk} {disk} && {READ_ONLY}"
+        return ["unshare", "--mount", "sh", "-c", f'{binds} && exec "$@"', "sh", *words]
+
+    def start(self, name: str, *, formed: bool = False) -> None:
+        """As the file says. `formed`: with the change that the page names for a group that there is."""
+        pod = self.pods[name]
+        values = {"POD": name, "NAMESPACE": NAMESPACE}
+        assert {variable["name"] for variable in CONTAINER["env"]} == set(values)
+        places = {"/var/lib/dthreading": str(pod.folder / "disk"), "/etc/dthreading": str(self.folder)}
+        (pod.folder / "disk").mkdir(exist_ok=True)
+        arguments = []
+        given = list(CONTAINER["args"])
+        if formed:
+            (advertised,) = [argument for argument in given if argument.startswith("--advertise=")]
+            given = [argument.replace("--cluster=", "--join=") for argument in given]
+            given.append(advertised.replace("--advertise=", "--replace="))
+        for argument in given:
+            text = re.sub(r"\$\((\w+)\)", lambda found: values[found[1]], argument)
+            for there, here in places.items():
+                text = text.replace(there, here)
+            arguments.append(text)
+        assert CONTAINER["command"] == ["dthreading-server"]
+        self.replicas[name] = pod.start(*self.inside("dthreading-server", *arguments, disk=pod.folder / "disk"))
+        self.told()
+
+    def wait_ready(self, name: str) -> None:
+        """By the probe that Kubernetes sends to the pod's address."""
+        pod, probe = self.pods[name], CONTAINER["readinessProbe"]["httpGet"]
+        port = next(port["containerPort"] for port in CONTAINER["ports"] if port["name"] == probe["port"])
+        url = f"http://{pod.address}:{port}{probe['path']}"
+        pod.run("python", "-c", PROBE, url)
+
+    def restart(self, name: str, address: str, *, formed: bool = False) -> None:
+        """The pod is replaced by one of the same name."""
+        assert self.replicas.pop(name).stop() == 0
+        self.told()
+        self.pods[name].host.move(address)
+        self.start(name, formed=formed)
+
+
+@pytest.mark.deep
+def test_pods_form_a_group_and_are_known_by_name_after_a_rolling_restart(machines: Machines, tmp_path: Path) -> None:
+    """The controller's order: all at once, then one after the other from the last to the first, each when the one
+    before is ready. Then one has lost its disk, and takes its own place anew. A program outside works all the time, and
+    no call of it fails.
+    """
+    cluster = Cluster(machines, tmp_path)
+    for name in NAMES:
+        cluster.start(name)
+    for name in NAMES:
+        cluster.wait_ready(name)
+    client = cluster.machine("client")
+    work = client.start(*cluster.inside("python", "-c", WORK))
+    work.wait_for("begun")
+    for number, name in enumerate(reversed(NAMES), 100):
+        cluster.restart(name, f"10.77.1.{number}")
+        cluster.wait_ready(name)
+    lost = cluster.pods[NAMES[1]]
+    shutil.rmtree(lost.folder / "disk")
+    for number, name in enumerate(NAMES[1:], 200):
+        cluster.restart(name, f"10.77.1.{number}", formed=True)
+        cluster.wait_ready(name)
+    listed = client.run(*cluster.inside("dthreading", "members", "list")).stdout
+    assert sorted(re.findall(rf"^(\d+) +{NAMES[0][:-2]}-(\d)\.", listed, re.MULTILINE)) == [
+        ("1", "0"),
+        ("3", "2"),
+        ("4", "1"),
+    ]
+    work.send()
+    work.check()
+    assert work.stdout == "begun\ndone\n"

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that know nothing but the group's name, of which its own replicas tell, while all replicas are replaced."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import dns.flags
+import dns.message
+import dns.rcode
+import pytest
+
+from tests.cluster import Cluster
+from tests.fake_name_server import name_server
+from tests.system.members.test_stale_member_lists import replaced
+from tests.system.programs import Programs
+
+DOMAIN = "locks.example.org"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3, options=("--domain", DOMAIN, "--dns-listen", "127.0.0.1:0")) as three:
+        yield three
+
+
+@pytest.fixture
+def start(cluster: Cluster, tmp_path: Path) -> Iterator[Programs]:
+    """Starts programs that know a resolver, as all machines do, and the name."""
+
+    def passed_on(packet: bytes) -> bytes | None:
+        """As resolvers do: the first answer of a name server of that zone which knows it."""
+        for node in cluster.nodes:
+            port = re.search(r"answers questions of DNS for \S+ at 127\.0\.0\.1:(\d+)", node.log_text())
+            if node.running and port is not None:
+                with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+                    asking.settimeout(1)
+                    asking.connect(("127.0.0.1", int(port[1])))
+                    try:
+                        asking.send(packet)
+                        answer = asking.recv(65535)
+                    except OSError:
+                        continue
+                if dns.message.from_wire(answer).rcode() != dns.rcode.SERVFAIL:
+                    return answer
+        return None
+
+    with name_server(passed_on) as address:
+        given = {"DTHREADING_SERVERS": DOMAIN, "DTHREADING_NAMESERVERS": address, "DTHREADING_LEASE": "120"}
+        with Programs(cluster.client_environment(**given), tmp_path) as programs:
+            yield programs
+
+
+USER = """
+    lock = threading.Lock(name="held")
+    lock.acquire()
+    say("holds")
+    fence = lock.fence
+    while told() == "check":
+        for _ in range(100):
+            with threading.Lock(name="other"):
+                assert lock.locked()
+        assert lock.fence == fence
+        say("still")
+    lock.release()
+    say("released")
+"""
+
+
+def test_all_members_are_replaced_under_programs_that_know_the_name_alone(cluster: Cluster, start: Programs) -> None:
+    """One uses the group meanwhile, one stands still all the time, and one is started afterwards."""
+    busy = start(USER.replace('"held"', '"busy"').replace('"other"', '"another"'), script="busy")
+    away = start(USER, script="away")
+    busy.hears("holds")
+    away.hears("holds")
+    away.stop()
+    for node in list(cluster.nodes):
+        busy.tell("check")
+        replaced(cluster, node)
+        busy.hears("still")
+    away.go_on()
+    away.tell("check")
+    away.hears("still")
+    late = start('with threading.Lock(name="other"): say("late")', script="late")
+    late.ends(says=("late",), complains=None)
+    for program in (busy, away):
+        program.tell("end")
+        program.ends(says=("released",), complains=None)  # a busy machine may look a name up for long, and that is said

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A list of servers that belong to different groups: somebody forgot `--cluster`, or a stray replica listens there."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import Cluster, Node
+from tests.system.operations.test_commands import run
+from tests.system.programs import Group, Programs
+
+TRY = """
+try:
+    say(threading.Lock(name="orders").acquire(timeout=20))
+except threading.WrongGroup as error:
+    say(error)
+"""
+
+
+@pytest.fixture
+def stray(cluster: Cluster) -> Iterator[Node]:
+    """A group of one, with the secret of the others."""
+    alone = Cluster(1, memory=True)
+    alone.terms.secret_file = cluster.secret_file
+    with alone:
+        yield alone.nodes[0]
+
+
+def group_of(node: Node) -> str:
+    return str(node.ask("status")["cluster"])
+
+
+def test_a_program_refuses_both_and_names_them(group: Group, start: Programs, stray: Node) -> None:
+    """Whichever it meets first: else two programs would hold one lock."""
+    members = group.cluster.nodes
+    for servers in ((*members, stray), (stray, *members)):
+        program = start(TRY, DTHREADING_SERVERS=",".join(node.address for node in servers))
+        said = program.hears()
+        for node in (stray, members[0]):
+            assert group_of(node) in said
+        assert f"{stray.address} " in said
+        program.ends(complains=None)
+
+
+def test_a_server_that_is_no_member_and_no_other_groups_does_no_harm(group: Group, start: Programs) -> None:
+    """It was taken out, or it is a member under another name."""
+    members = [f"localhost:{node.address.rpartition(':')[2]}" for node in group.cluster.nodes]
+    for others in (("127.0.0.1:1",), (group.cluster.nodes[0].address, "ip6-localhost:1")):
+        start(TRY, DTHREADING_SERVERS=",".join((*members, *others))).ends(says=("True",))
+
+
+def test_status_shows_the_members_and_then_who_is_none(group: Group, stray: Node) -> None:
+    """And ends with 1. All members are shown, also those that were not configured."""
+    first = group.cluster.nodes[0]
+    done = run(group, "dthreading.commands", "status", DTHREADING_SERVERS=f"{stray.address},{first.address}")
+    assert done.returncode == 1
+    header, *rows = [row.split() for row in done.stdout.splitlines()]
+    assert header[:4] == ["REPLICA", "ADDRESS", "GROUP", "ROLE"]
+    assert [row[1:3] for row in rows[:3]] == [[node.address, group_of(first)] for node in group.cluster.nodes]
+    assert rows[3][1:5] == [stray.address, group_of(stray), "no", "member"]
+    assert f"{stray.address} belongs to another group, {group_of(stray)}" in done.stderr
+    shown = json.loads(run(group, "dthreading.commands", "status", "--json").stdout)["replicas"]
+    assert [replica["member"] for replica in shown] == [True] * 3
+    done = run(group, "dthreading.commands", "status", DTHREADING_SERVERS=f"{first.address},127.0.0.1:1")
+    assert done.returncode == 1
+    assert f"127.0.0.1:1 is no member of the group {group_of(first)}, and did not answer" in done.stderr
+
+
+def test_a_group_that_was_given_up_is_no_second_one(tmp_path: Path) -> None:
+    """A replica of it that came back without a majority leads nobody, so nobody has a lock from it."""
+    with Cluster(3) as three:
+        for node in three.nodes:
+            node.stop()
+        old, survivor, _ = three.nodes
+        new = three.newcomer("alone")
+        recover = (
+            "--recover-unsafe",
+            str(survivor.data),
+            "--data-dir",
+            str(new.data),
+            "--listen",
+            new.address,
+            "--yes",
+        )
+        subprocess.run([sys.executable, "-m", "replicas.cli", *recover], check=True, capture_output=True)
+        old.start(wait=False)
+        three.until(lambda: old.ask("status")["role"] == "follower")
+        three.terms.formed_with = new.joins = ""
+        new.start()
+        environment = three.client_environment(DTHREADING_SERVERS=f"{old.address},{new.address}")
+        with Programs(environment, tmp_path) as programs:
+            programs(TRY).ends(says=("True",), complains=None)

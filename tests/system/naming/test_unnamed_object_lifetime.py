@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How long unnamed objects live on the embedded group: as long as their program, and not a moment longer."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.programs import until
+from tests.system.project_layouts import Layout
+
+USE = """
+    stop = threading.Event()
+    todo = queue.Queue()
+    meeting = threading.Barrier(2)
+    seen = stop.is_set(), todo.qsize(), meeting.broken
+    todo.put("left over")
+    stop.set()
+    meeting.abort()
+"""
+NEW, USED = "(False, 0, False)", "(True, 1, True)"
+
+
+@pytest.fixture(scope="module", params=["3.11", "3.13"])
+def machine(request: pytest.FixtureRequest) -> Iterator[Layout]:
+    with Layout(request.param) as layout:
+        yield layout
+
+
+@pytest.fixture
+def here(machine: Layout) -> Iterator[Layout]:
+    machine.move()
+    yield machine
+    machine.stop()
+
+
+def test_each_run_finds_all_as_new(here: Layout) -> None:
+    """As soon as the last one has ended; while one goes on, others find what it has."""
+    here.write({"job.py": USE + "    say(seen)", "stay.py": "import job\ntold()"})
+    for _ in range(3):
+        here.run("job.py").ends(says=(NEW,), complains=None)
+    staying = here.run("stay.py")
+    staying.hears(NEW)
+    here.run("job.py").ends(says=(USED,), complains=None)
+    staying.tell()
+    staying.ends(complains=None)
+    here.run("job.py").ends(says=(NEW,), complains=None)
+
+
+def test_after_a_crash_they_begin_anew_when_the_lease_ends(here: Layout) -> None:
+    here.write({"job.py": USE + "    say(seen)\n    if sys.argv[1:]: os.kill(os.getpid(), signal.SIGKILL)"})
+    here.run("-c", "import dthreading; print(dthreading.Lock(name='up').acquire(), flush=True); input()").hears("True")
+    here.run("job.py", "crash", DTHREADING_LEASE="3").ends(-9, says=(NEW,))
+
+    def is_new() -> bool:
+        again = here.run("job.py")
+        said = again.hears()
+        again.ends(complains=None)
+        return said == NEW
+
+    until(is_new)
+
+
+WORKERS = """
+    import multiprocessing
+
+    def work():
+        from job import seen, say
+        say(seen)
+
+    if __name__ == "__main__":
+        method = sys.argv[1]
+        for _ in range(2):
+            if method == "os.fork":
+                child = os.fork()
+                if not child:
+                    work()
+                    sys.exit()
+                os.waitpid(child, 0)
+            else:
+                child = multiprocessing.get_context(method).Process(target=work)
+                child.start()
+                child.join()
+"""
+
+
+@pytest.mark.parametrize("method", ["os.fork", "fork", "spawn", "forkserver"])
+def test_one_worker_after_another_finds_the_same(here: Layout, method: str) -> None:
+    """Though the process that starts them uses nothing of it, and does not even import it. The next run begins anew."""
+    here.write({"job.py": USE})
+    (here.folder / "serve.py").write_text("import os, sys\n" + textwrap.dedent(WORKERS))
+    for _ in range(2):
+        here.run("serve.py", method).ends(says=(NEW, USED), complains=None)
+
+
+def test_whoever_ends_last_tells_of_items_that_end_with_it(here: Layout) -> None:
+    """Once, with the way to keep them. A parent that has used nothing itself may be the last as well."""
+    here.write({
+        "line.py": "work = queue.Queue()\nempty = queue.Queue()\nkept = queue.Queue(name='kept')",
+        "put.py": "import line\nline.work.put(1)\nline.kept.put(1)\nsay('put')\ntold()",
+        "fork.py": "import line\nif not os.fork():\n    line.work.put(1)\n    sys.exit()\nos.wait()",
+    })  # fmt: skip
+    first, last = here.run("put.py"), here.run("put.py")
+    for program in (first, last):
+        program.hears("put")
+    first.tell()
+    first.ends()
+    last.tell()
+    last.ends(complains="Queue 'line.work' (2). Name it, as in Queue(name='line.work')")
+    here.run("fork.py").ends(complains="Queue 'line.work' (1)")
+    here.run("-c", "import dthreading.queue as q; print(q.Queue(name='kept').qsize())").ends(says=("2",))
+
+
+def test_what_a_test_run_has_named_lives_as_long_as_the_run(here: Layout) -> None:
+    """Though its programs come one after the other; so runs leave nothing behind."""
+    put = "items = queue.Queue(name='items')\nsay(items.qsize())\nitems.put(1)"
+    test = (
+        "import subprocess\ndef test():\n    for _ in range(2): subprocess.run([sys.executable, 'put.py'], check=True)"
+    )
+    here.write({"put.py": put, "test_put.py": test})
+    given = {"PYTHONPATH": str(Path(pytest.__file__).parent.parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    run = here.run("-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "test_put.py", **given)
+    run.hears("0", "1")
+    assert run.process.wait(60) == 0
+    until(lambda: here.ask("locks", "items").startswith("no objects"))

@@ -1,0 +1,145 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A class comes into the group with the program that uses it, and a newer one takes its objects over."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT
+from tests.system.programs import PATIENCE_S, home_of_a_user, without_a_group
+
+FIRST = """
+from dthreading.objects import named, reads, replicated
+
+@replicated
+class Box:
+    def __init__(self):
+        self.items = []
+    def put(self, item):
+        self.items.append(item)
+    @reads
+    def all(self):
+        return self.items
+
+box = named("box", Box)
+"""
+
+SECOND = """
+from dthreading.objects import named, reads, replicated
+
+@replicated(version=2)
+class Box:
+    def __init__(self):
+        self.items = {}
+    def upgrade(self, old):
+        self.items = {item: old for item in self.items}
+    def put(self, item):
+        self.items[item] = 2
+    @reads
+    def all(self):
+        return self.items
+
+box = named("box", Box)
+"""
+
+OLDER = "the group has version 2 of box.Box, and this program version 1: start it with the newer class"
+
+
+class Project:
+    """A user's folder, where `box.py` is edited and run."""
+
+    def __init__(self, folder: Path, home: Path) -> None:
+        self.folder = folder
+        self.environment = without_a_group(home, PYTHONPATH=str(ROOT))
+
+    def start(self, text: str) -> subprocess.Popen[str]:
+        (self.folder / "box.py").write_text(text, encoding="utf-8")
+        return subprocess.Popen(
+            [sys.executable, "box.py"], cwd=self.folder, env=self.environment, text=True,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        )  # fmt: skip
+
+    def run(self, text: str) -> str:
+        """The last line that it writes."""
+        return self.start(text).communicate(timeout=PATIENCE_S)[0].splitlines()[-1]
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    with home_of_a_user() as home:
+        yield Project(tmp_path, home)
+
+
+def test_a_newer_class_takes_its_objects_over_and_older_programs_hear_of_it(project: Project) -> None:
+    older = project.start(f"{FIRST}box.put('a')\nprint(box.all(), flush=True)\ninput()\nbox.put('lost')\n")
+    assert older.stdout is not None
+    assert older.stdout.readline() == "['a']\n"
+    assert project.run(f"{SECOND}box.put('b')\nprint(box.all())") == "{'a': 1, 'b': 2}"
+    assert older.communicate("\n", timeout=PATIENCE_S)[0].splitlines()[-1].endswith(f"ClassMismatch: {OLDER}")
+    assert project.run(f"{FIRST}box.put('lost')").endswith(f"ClassMismatch: {OLDER}")
+    assert project.run(f"{SECOND}print(box.all())") == "{'a': 1, 'b': 2}"
+
+
+def test_an_edited_class_of_the_same_version_goes_on_with_its_objects(project: Project) -> None:
+    """Edit, run, edit, run."""
+    assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
+    edited = FIRST.replace("append(item)", "append(item * 2)")
+    assert project.run(f"{edited}box.put('b')\nprint(box.all())") == "['a', 'bb']"
+
+
+def test_an_upgrade_that_fails_loses_nothing(project: Project) -> None:
+    assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
+    broken = SECOND.replace("{item: old for", "{item: old / 0 for")
+    said = project.run(f"{broken}print(box.all())")
+    assert "its state is of version 1, and upgrade() raised ZeroDivisionError" in said
+    assert project.run(f"{SECOND.replace('version=2', 'version=3')}print(box.all())") == "{'a': 1}"
+
+
+def test_two_threads_may_make_the_first_call_at_once(project: Project) -> None:
+    """Both find that the group has never heard of the class, and both mean the same object after that."""
+    classes = "".join(
+        f"""
+@replicated
+class Sum{number}:
+    def __init__(self):
+        self.sum = 0
+    def add(self, n):
+        self.sum += n
+        return self.sum
+"""
+        for number in range(5)
+    )
+    program = """
+import contextlib, threading
+from dthreading.objects import registration, replicated
+{classes}
+bring = registration.define
+def define(*about):
+    with contextlib.suppress(threading.BrokenBarrierError):
+        both.wait(1)  # if the other one comes here as well
+    if threading.current_thread().name == "second":
+        done.wait()
+    bring(*about)
+registration.define = define
+
+def add(one, together):
+    together.wait()
+    one.add(1)
+    if threading.current_thread().name == "first":
+        done.set()
+
+for cls in [value for name, value in list(globals().items()) if name.startswith("Sum")]:
+    one, together, both = cls(), threading.Barrier(2), threading.Barrier(2)
+    done = threading.Event()
+    threads = [threading.Thread(target=add, args=(one, together), name=name) for name in ("first", "second")]
+    for thread in threads: thread.start()
+    for thread in threads: thread.join()
+    assert one.add(0) == 2, cls
+print("all")
+"""
+    assert project.run(program.format(classes=classes)) == "all"

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""docs/objects.md on the group that its reader has: all of its Python runs, and its job queue in two processes."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT
+from tests.system.programs import PATIENCE_S, home_of_a_user, without_a_group
+
+PAGE = (ROOT / "docs" / "objects.md").read_text(encoding="utf-8")
+BLOCKS = re.findall(r"(?:<!-- program (\S+) -->\n)?```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+PROGRAMS = {name: text for name, text in BLOCKS if name}
+
+
+@pytest.fixture(scope="module")
+def home() -> Iterator[Path]:
+    with home_of_a_user() as folder:
+        yield folder
+
+
+def start(folder: Path, home: Path, name: str) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        [sys.executable, "-W", "error", name], cwd=folder, env=without_a_group(home, PYTHONPATH=str(ROOT)), text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+    )  # fmt: skip
+
+
+def said(folder: Path, home: Path, name: str, text: str) -> str:
+    """What a program with this text writes."""
+    (folder / name).write_text(text, encoding="utf-8")
+    return start(folder, home, name).communicate(timeout=PATIENCE_S)[0]
+
+
+def test_the_first_object_goes_on_with_its_second_version(home: Path, tmp_path: Path) -> None:
+    first, second = [text for name, text in BLOCKS if not name]
+    assert said(tmp_path, home, "visits.py", first) == "1\n"
+    assert said(tmp_path, home, "visits.py", first) == "2\n"
+    newer = f"from dthreading.objects import named, replicated\n{second}print(named('visits', Visits).count('/'))\n"
+    assert said(tmp_path, home, "visits.py", newer) == "3\n"
+
+
+def test_two_workers_share_the_jobs(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "jobs.py").write_text(PROGRAMS["jobs.py"], encoding="utf-8")
+    both = [start(tmp_path, home, "jobs.py") for _ in range(2)]
+    lines = [line for program in both for line in program.communicate(timeout=PATIENCE_S)[0].splitlines()]
+    assert [program.returncode for program in both] == [0, 0], lines
+    assert sorted(lines) == sorted([f"done: picture {number}" for number in range(3)] * 2)
+
+
+HANDED = """
+from multiprocessing import get_context
+from dthreading.objects.ready import Counter
+
+def work(counter): counter.add()
+
+if __name__ == "__main__":
+    counter = Counter()
+    process = get_context("{}").Process(target=work, args=(counter,))
+    process.start()
+    process.join()
+    print(counter.value())
+"""
+
+
+@pytest.mark.parametrize("how", ["fork", "spawn"])
+def test_an_object_is_handed_to_a_process_before_anybody_has_used_it(how: str, home: Path, tmp_path: Path) -> None:
+    """The group does not know its class then."""
+    assert said(tmp_path, home, "handed.py", HANDED.format(how)) == "1\n"

@@ -1,0 +1,206 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Root and other users in one home: `sudo` may keep HOME, a server gives up root in its workers, and root looks after a
+service's directory. Nobody may be shut out of his own place by it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dthreading._system.private_files import chown_to_folder_owner, make_folders
+from replicas.storage import Storage
+from replicas.storage.disk import Directory
+
+ROOT = Path(__file__).resolve().parents[3]
+TIMEOUT_S = 60
+ADA = 54321
+
+LOADED = """
+import concurrent.futures.thread, encodings.ascii, encodings.idna, encodings.utf_8_sig
+import os, shutil, signal, subprocess, sys
+import dthreading, dthreading.queue
+dthreading.Lock
+"""
+"""What is imported late, and may lie where only root can read it: tests are run by root's own interpreter."""
+
+pytestmark = pytest.mark.skipif(os.getuid() != 0, reason="only root works in other people's places")
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    """Ada's. (Into pytest's own folders nobody but root may go.)"""
+    with tempfile.TemporaryDirectory() as base:
+        Path(base).chmod(0o755)
+        path = Path(base) / "ada"
+        path.mkdir(mode=0o700)
+        os.chown(path, ADA, ADA)
+        yield path
+
+
+def run(program: str, home: Path, *arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
+    """Root runs it with that HOME, as `sudo -E` does."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(("DTHREADING_", "XDG_"))}
+    return subprocess.run(
+        [sys.executable, "-c", LOADED + program, *arguments],
+        env={**kept, "PYTHONPATH": str(ROOT), "HOME": str(home), **more},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
+
+
+def owners(home: Path) -> set[int]:
+    return {path.lstat().st_uid for path in home.rglob("*")}
+
+
+def test_what_root_s_replica_makes_in_a_home_is_its_owner_s(home: Path) -> None:
+    """The data, the secret, and all folders on the way: afterwards the user runs the same himself."""
+    program = """
+from replicas import cli
+from replicas.daemon import distribution, lifecycle, server
+from replicas.daemon.settings import options
+distribution.version(), distribution.foreign_package()
+if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))
+ready = server.say
+server.say = lambda *words: (ready(*words), signal.raise_signal(signal.SIGTERM))
+sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
+"""
+    result = run(program, home)
+    assert result.returncode == 0, result.stderr
+    assert (home / ".config" / "dthreading" / "secret").exists()
+    assert (home / ".local" / "state" / "dthreading" / "server" / "lock").exists()
+    assert owners(home) == {ADA}
+    again = run(program, home, str(ADA))
+    assert again.returncode == 0, again.stderr
+
+
+def test_root_s_embedded_group_is_in_root_s_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Root unpickles what stands in his group, so it is not the user's; and the user's place stays free for his own."""
+    where = "from dthreading._client.connection import embedded; print(embedded.directory())"
+    for state in ({}, {"XDG_STATE_HOME": str(home / ".state")}):
+        place = run(where, home, **state)
+        assert place.stdout.startswith(f"{Path('~root').expanduser()}/.local/state/dthreading/"), place.stderr
+    as_ada = run(f"{where.partition(';')[0]}; os.setuid({ADA}); {where}", home)
+    mine = Path(as_ada.stdout.strip())
+    assert mine.is_relative_to(home)
+    make_folders(mine.parent)
+    mine.mkdir()
+    assert run(where, home).stdout == as_ada.stdout, "root's group that version 0.1.0 has left there goes on"
+
+
+@pytest.mark.parametrize("name", ["HOME", "XDG_STATE_HOME"])
+def test_a_worker_that_has_given_up_root_is_told_so(home: Path, name: str) -> None:
+    """As those of web servers do, after a fork. "Cannot be made" sounded like a broken disk."""
+    os.chown(home, 0, 0)
+    program = f"""
+import dthreading
+if child := os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+os.setgid({ADA}); os.setuid({ADA})
+try:
+    dthreading.Lock(name="x").acquire()
+except dthreading.GroupUnreachable as error:
+    print(error, flush=True)
+os._exit(0)
+"""
+    result = run(program, home, **{name: str(home)})
+    assert f"runs as user {ADA}, and its {name}, {home}, belongs to root: " in result.stdout, result.stderr
+    assert "gives up root" in result.stdout
+
+
+def test_a_directory_that_root_makes_for_a_service_can_be_used_by_it(home: Path) -> None:
+    """`dthreading-server --recover-unsafe` is run by root, and what it makes is then served by the service's user."""
+    storage = Storage.open(Directory(home / "new" / "data"))
+    storage.format(bytes(16))
+    storage.close()
+    assert owners(home) == {ADA}
+
+
+def test_a_file_of_root_s_that_somebody_has_linked_there_is_not_given_away(home: Path) -> None:
+    precious = home.parent / "precious"
+    precious.touch()
+    (home / "lock").hardlink_to(precious)
+    with (home / "lock").open("w") as file:
+        chown_to_folder_owner(file.fileno(), home)
+    assert precious.stat().st_uid == 0
+
+
+@contextlib.contextmanager
+def handed(home: Path, *options: str) -> Iterator[str]:
+    """Root's replica on a socket that everybody may open, as systemd makes them; its address."""
+    path = home.parent / "open.sock"
+    with socket.socket(socket.AF_UNIX) as listening:
+        listening.bind(str(path))
+        path.chmod(0o666)
+        listening.listen()
+        with subprocess.Popen(
+            [sys.executable, "-m", "replicas.cli", "--memory", "--listen-fd", str(listening.fileno()), *options],
+            env={**os.environ, "PYTHONPATH": str(ROOT), "HOME": "/dev/null"},
+            stdout=subprocess.PIPE,
+            pass_fds=[listening.fileno()],
+            text=True,
+        ) as process:
+            try:
+                assert process.stdout is not None
+                assert "ready" in process.stdout.readline()
+                yield f"unix:{path}"
+            finally:
+                process.kill()
+
+
+LOCK = """
+import dthreading
+from dthreading.commands import cli
+if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))
+try:
+    with dthreading.Lock(name="x"): print("got it")
+except dthreading.NotAuthenticated as error:
+    print(error)
+cli.main(["status"])
+"""
+
+
+def test_other_users_prove_the_secret_on_a_socket_that_all_may_open(home: Path) -> None:
+    """Its own user needs none. The others shake hands as on TCP, and commands do as programs do."""
+    right, wrong = home / "right", home / "wrong"
+    for path, text in ((right, "5e" * 32), (wrong, "0f" * 32)):
+        path.write_text(text)
+        path.chmod(0o600)
+        os.chown(path, ADA, ADA)
+    with handed(home, "--secret-file", str(right)) as address:
+
+        def said(*user: str, secret: Path) -> str:
+            result = run(LOCK, home, *user, DTHREADING_SERVERS=address, DTHREADING_SECRET_FILE=str(secret))
+            return result.stdout + result.stderr
+
+        assert "got it" in (own := said(secret=home / "none"))
+        assert "leader" in own
+        assert "got it" in (theirs := said(str(ADA), secret=right))
+        assert "leader" in theirs
+        for secret in (wrong, home / "none"):
+            refused = said(str(ADA), secret=secret)
+            assert "could not prove that it knows this client's secret" in refused
+            assert "got it" not in refused
+            assert "leader" not in refused
+
+
+def test_without_a_secret_only_its_own_user_is_let_in(home: Path) -> None:
+    """A service may have no home to keep one in, and has served its own user so far."""
+    with handed(home) as address:
+        assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout
+        assert "takes its own user alone" in run(LOCK, home, str(ADA), DTHREADING_SERVERS=address).stdout
+        with socket.socket(socket.AF_UNIX) as stranger:  # who wants to encrypt, which takes a secret
+            stranger.connect(address.removeprefix("unix:"))
+            stranger.sendall(b"\x16" * 100)
+            assert stranger.recv(100) == b""
+        assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout

@@ -1,0 +1,282 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that deadlock in each way that can be found, and others that only look so. All run side by side."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT, Cluster
+from tests.system.programs import Program, Programs, home_of_a_user, until, without_a_group
+
+COMMON = """
+import asyncio as own, contextlib, pickle, threading as plain
+import dthreading.asyncio as asyncio
+
+a, b, permits = threading.Lock(name="a"), threading.RLock(name="b"), threading.Semaphore(2, name="permits")
+x, y = asyncio.Lock(name="x"), asyncio.Lock(name="y")
+there = plain.Barrier(2)
+
+def beside(work):
+    plain.Thread(target=work, daemon=True).start()
+
+async def both(first, second, there):
+    async with first:
+        await there.wait()
+        async with second:
+            pass
+
+def hook(error):
+    say(error.exc_type.__name__, str(error.exc_value).splitlines()[0])
+    os._exit(0)
+
+plain.excepthook = hook
+sys.excepthook = lambda *error: hook(plain.ExceptHookArgs((*error, None)))
+"""
+
+ITSELF, TWO, THREE = "a thread or task waits for itself", *(f"{n} threads or tasks wait for each other" for n in (2, 3))
+
+DEADLOCKS = {
+    "with_twice": (ITSELF, """
+        with a, a:
+            pass
+    """),
+    "permits": (THREE, """
+        there = plain.Barrier(3)
+        def work():
+            with permits:
+                there.wait()
+                b.acquire()
+        b.acquire()
+        beside(work), beside(work), there.wait()
+        permits.acquire()
+    """),
+    "permits_of_a_forked_child": (ITSELF, """
+        with permits:
+            pass
+        if os.fork():
+            os.wait()
+            os._exit(0)
+        with permits, permits, permits:
+            pass
+    """),
+    "join": (TWO, """
+        jobs = queue.Queue(name="jobs")
+        def work():
+            jobs.get(), there.wait(), a.acquire()
+        a.acquire(), jobs.put(1), beside(work), there.wait()
+        jobs.join()
+    """),
+    "condition": (TWO, """
+        told = threading.Condition(b, name="told")
+        def work():
+            there.wait()
+            with told, a:
+                pass
+        beside(work)
+        with a, told:
+            there.wait()
+            while True:
+                told.wait(0.2)
+    """),
+    "reader_behind_a_writer": (THREE, """
+        shared = threading.ReadWriteLock(name="shared")
+        def reads():
+            with a:
+                there.wait()
+                while shared.reader.acquire(blocking=False):
+                    shared.reader.release()
+                shared.reader.acquire()
+        with shared.reader:
+            beside(shared.writer.acquire), beside(reads), there.wait()
+            a.acquire()
+    """),
+    "tasks": (TWO, """
+        async def main():
+            there = own.Barrier(2)
+            await own.gather(both(x, y, there), both(y, x, there))
+        own.run(main())
+    """),
+    "task_behind_a_generator": (ITSELF, """
+        @contextlib.asynccontextmanager
+        async def guarded():
+            async with x:
+                yield
+        async def main():
+            async with guarded(), guarded():
+                pass
+        own.run(main())
+    """),
+    "task_and_its_children": (ITSELF, """
+        async def child():
+            try:
+                async with x:
+                    pass
+            except threading.Deadlock:
+                sys.excepthook(*sys.exc_info())
+        async def parent():
+            async with own.TaskGroup() as group:
+                group.create_task(child())
+        async def main():
+            async with x:
+                await own.gather(own.sleep(0), parent())
+        own.run(main())
+    """),
+    "blocked_loop": (ITSELF, """
+        async def holds():
+            async with x:
+                await own.Event().wait()
+        async def main():
+            task = own.create_task(holds())
+            while not x.locked():
+                await own.sleep(0.01)
+            threading.Lock(name="x").acquire()
+        own.run(main())
+    """),
+}  # fmt: skip
+
+NONE = {
+    "timeout": """
+        def work():
+            with a:
+                a.acquire(timeout=600)
+        beside(work)
+    """,
+    "lock_as_a_signal": """
+        beside(lambda: [a.acquire(), a.acquire()])
+    """,
+    "dispatcher": """
+        beside(lambda: [permits.acquire() for _ in range(3)])
+    """,
+    "a_holder_that_works": """
+        def work():
+            with permits, permits:
+                pass
+        permits.acquire(), beside(work)
+    """,
+    "a_pool_that_acquires_for_others": """
+        from concurrent.futures import ThreadPoolExecutor
+        pools, locks = [ThreadPoolExecutor(1), ThreadPoolExecutor(1)], [a, threading.Lock(name="c")]
+        for pool, lock in zip(pools, locks):
+            pool.submit(lock.acquire).result()
+        for pool, lock in zip(pools, reversed(locks)):
+            pool.submit(lock.acquire)
+    """,
+    "shared_while_another_holds": """
+        def work():
+            for private in privates:
+                private.acquire()
+            there.wait(), time.sleep(600)
+        def share(private):
+            pickle.dumps(private)
+            with private:
+                pass
+        privates = [threading.Lock(), threading.Semaphore(1)]
+        beside(work), there.wait()
+        for private in privates:
+            beside(lambda private=private: share(private))
+    """,
+    "timeouts_of_tasks": """
+        def twice(name):
+            lock = asyncio.Lock(name=name)
+            return both(lock, lock, own.Barrier(1))
+        async def timed(work):
+            async with own.timeout(600):
+                await work
+        async def grouped():
+            async with own.TaskGroup() as group:
+                group.create_task(twice("group"))
+        @contextlib.asynccontextmanager
+        async def deadline():
+            async with own.timeout(600):
+                yield
+        async def helped():
+            async with deadline():
+                await twice("helper")
+        async def stacked():
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(own.timeout(600))
+                await twice("stack")
+        async def main():
+            own.get_running_loop().call_later(600, own.create_task(twice("call_later")).cancel)
+            await own.gather(
+                helped(),
+                stacked(),
+                own.wait([own.create_task(twice("wait"))], timeout=600),
+                timed(twice("own")),
+                timed(own.create_task(twice("task"))),
+                timed(grouped()),
+                own.wait_for(twice("wait_for"), 600),
+                own.wait_for(own.gather(twice("gather")), 600),
+            )
+        beside(lambda: own.run(main()))
+    """,
+}
+
+WITNESS = """
+for name in ("first", "second"):  # two are found one after the other, so whatever began before would have been
+    with contextlib.suppress(threading.Deadlock), threading.Lock(name=name), threading.Lock(name=name):
+        pass
+say("done")
+os._exit(0)
+"""
+
+CROSSED = """
+    import logging
+    logging.basicConfig()
+    with threading.Lock(name=sys.argv[1]):
+        say("holds")
+        told()
+        with threading.Lock(name=sys.argv[2]):
+            say("has both")
+"""
+
+
+@pytest.fixture(scope="module")
+def group() -> Iterator[Cluster]:
+    with Cluster(3, memory=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def running(group: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Program]]:
+    texts = {name: textwrap.dedent(text) for name, (_, text) in DEADLOCKS.items()}
+    texts |= {name: textwrap.dedent(text) + WITNESS for name, text in NONE.items()}
+    environment = group.client_environment(DTHREADING_LEASE="600", DTHREADING_ON_DEADLOCK="raise")
+    with Programs(environment | {"DTHREADING_NAMING": "auto"}, tmp_path_factory.mktemp("deadlocks")) as programs:
+        yield {name: programs(COMMON + text, script=name, DTHREADING_NAMESPACE=name) for name, text in texts.items()}
+
+
+@pytest.mark.parametrize("name", DEADLOCKS)
+def test_it_is_found_and_ended(running: dict[str, Program], name: str) -> None:
+    running[name].ends(says=(f"Deadlock {DEADLOCKS[name][0]}",), complains=None)
+
+
+def test_how_a_thread_was_started_is_no_part_of_where_it_waits(running: dict[str, Program]) -> None:
+    until(lambda: running["join"].complaints().count("join.py:") == 2)
+    assert "threading.py" not in running["join"].complaints()
+
+
+@pytest.mark.parametrize("name", NONE)
+def test_what_only_looks_like_one_waits_on(running: dict[str, Program], name: str) -> None:
+    running[name].ends(says=("done",), complains=None)
+    waits = [line for line in running[name].complaints().splitlines() if " waits in " in line]
+    assert all("'first'" in line or "'second'" in line for line in waits), waits
+
+
+def test_both_processes_warn_once_with_both_lines_where_nothing_is_configured(tmp_path: Path) -> None:
+    """Nobody raises unless he wants to, and the other goes on when one is ended."""
+    with home_of_a_user() as home, Programs(without_a_group(home, PYTHONPATH=str(ROOT)), tmp_path) as programs:
+        both = programs(CROSSED, "stock", "orders", script="mill"), programs(CROSSED, "orders", "stock", script="mill")
+        for program in both:
+            program.hears("holds")
+        for program in both:
+            program.tell()
+        stands = len((tmp_path / "mill.py").read_text().splitlines()) - 1
+        until(lambda: all(program.complaints().count(f"    at {tmp_path}/mill.py:{stands}\n") == 2 for program in both))
+        both[0].kill()
+        both[1].ends(says=("has both",), complains=f"WARNING:dthreading:deadlock: {TWO}")
+        assert both[1].complaints().count("WARNING") == 1

@@ -1,0 +1,682 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Locks and semaphores that stay in their process while no other knows them, in real programs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from tests.cluster import ROOT
+from tests.system.programs import Group, Programs
+
+QUIET = ("-W", "ignore::DeprecationWarning")
+
+KEEPING = """
+    import threading as threads
+
+    def local_of(lock):
+        return (lock._proxy_taken if isinstance(lock, threading.Semaphore) else lock._proxy_holds).kept
+
+    def is_kept(lock):
+        local = local_of(lock)
+        return local is not None and local.fence and not local.is_closed
+
+    def hold_kept(lock):
+        "Returns with the lock held, in this process alone."
+        while lock.acquire() and not is_kept(lock):
+            lock.release()
+
+    def never_idle():
+        from dthreading._client.connection import keep_protocol
+        from dthreading._client.primitives import kept_locks
+        keep_protocol.IDLE_S = kept_locks.IDLE_S = 3600
+
+    def until_in_line(lock, count):
+        while is_kept(lock) and len(getattr(local_of(lock), "_line", ())) < count:
+            time.sleep(0.001)
+"""
+
+SPINNING = """
+    lock = threading.Lock(name="x")
+    while True:
+        with lock:
+            pass
+"""
+
+
+@pytest.fixture
+def start(start: Programs) -> Programs:
+    del start.environment["DTHREADING_KEEP_LOCKS"]
+    return start
+
+
+def keeping(lines: str) -> str:
+    return textwrap.dedent(KEEPING) + textwrap.dedent(lines)
+
+
+def command(group: Group, *words: str) -> subprocess.CompletedProcess[str]:
+    arguments = [sys.executable, "-m", "dthreading.commands", *words]
+    return subprocess.run(arguments, env=group.environment(), capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Condition"])
+def test_four_busy_threads_get_it_and_exclude_each_other(start: Programs, make: str) -> None:
+    """Though one of them always waits in the group's line at first. Most of their turns take no fence."""
+    program = start(
+        f"""
+        import threading as threads
+        lock, counter, count = threading.{make}(name="x"), threading.Lock(name="counter"), [0]
+        def work():
+            for _ in range(2000):
+                with lock:
+                    before = count[0]
+                    time.sleep(0)
+                    count[0] = before + 1
+                    getattr(lock, "notify", int)()
+        def grants():
+            with counter:
+                return counter.fence
+        while True:
+            count[0], before = 0, grants()
+            workers = [threads.Thread(target=work) for _ in range(4)]
+            [worker.start() for worker in workers], [worker.join() for worker in workers]
+            assert count == [8000]
+            if grants() - before < 800:
+                break
+        """
+    )
+    program.ends()
+
+
+def test_a_newcomer_finds_it_free_or_held_as_it_is(group: Group, start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        free, held = threading.Lock(name="free"), threading.RLock(name="held")
+        told()
+        hold_kept(held)
+        held.acquire()
+        hold_kept(free)
+        free.release()
+        say("kept")
+        told()
+        assert held._recursion_count() == 2
+        held.release()
+        say(held.fence)
+        held.release()
+        """)
+    )
+    newcomer = start(
+        """
+        say("here")
+        told()
+        held = threading.RLock(name="held")
+        say(threading.Lock(name="free").acquire(False), held.acquire(False), held.locked())
+        with held:
+            say(held.fence)
+        """,
+        script="newcomer",
+    )
+    newcomer.hears("here")
+    keeper.tell()
+    keeper.hears("kept")
+    newcomer.tell()
+    newcomer.hears("True False True")
+    group.until_waiting("held", 1)
+    keeper.tell()
+    assert int(keeper.hears()) < int(newcomer.hears())
+    keeper.ends()
+
+
+def test_those_who_wait_go_to_the_group_in_their_order(group: Group, start: Programs) -> None:
+    """A hold that lasts sends it back, so the group knows the holder's thread and who waits for it."""
+    program = start(
+        keeping("""
+        lock = threading.Lock(name="x")
+        def wait(number):
+            with lock:
+                order.append(number)
+        while True:
+            hold_kept(lock)
+            order, waiters = [], []
+            for number in range(5):
+                waiters.append(threads.Thread(target=wait, args=(number,)))
+                waiters[-1].start()
+                until_in_line(lock, number + 2)
+            if is_kept(lock):
+                break
+            lock.release()
+            [waiter.join() for waiter in waiters]
+        say("waiting")
+        told()
+        lock.release()
+        [waiter.join() for waiter in waiters]
+        say(*order)
+        """)
+    )
+    program.hears("waiting")
+    group.until(lambda: (row := group.row("x"))["waiting"] == 5 and row["thread"] and "kept" not in row)
+    program.tell()
+    program.ends(says=("0 1 2 3 4",))
+
+
+def test_a_wait_and_its_notification_meet(start: Programs) -> None:
+    program = start(
+        keeping("""
+        lock = threading.RLock(name="x")
+        ready = threading.Condition(lock, name="ready")
+        def notify():
+            with ready:
+                ready.notify()
+        notify()
+        hold_kept(lock)
+        with ready:
+            threads.Thread(target=notify).start()
+            say(ready.wait(), lock._recursion_count())
+        lock.release()
+        """)
+    )
+    program.ends(says=("True 2",))
+
+
+def test_tasks_and_threads_of_one_process_exclude_each_other(start: Programs) -> None:
+    program = start(
+        keeping("""
+        import asyncio, dthreading.asyncio
+        lock, order = threading.Lock(name="x"), []
+        async def enter():
+            async with dthreading.asyncio.Lock(name="x"):
+                order.append("task")
+        hold_kept(lock)
+        other = threads.Thread(target=asyncio.run, args=(enter(),))
+        other.start()
+        while is_kept(lock):
+            time.sleep(0.001)
+        order.append("thread")
+        lock.release()
+        other.join()
+        say(*order)
+        """)
+    )
+    program.ends(says=("thread task",))
+
+
+def test_a_forked_child_has_nothing_of_it(start: Programs) -> None:
+    """Not even in a hook that runs before ours."""
+    program = start.run(
+        [
+            *QUIET,
+            "-c",
+            "import os, time\nos.register_at_fork(after_in_child=lambda: early.append(free.acquire(False)))\n"
+            "import dthreading as threading\n"
+            + keeping("""
+            early, held, free = [], threading.Lock(name="held"), threading.Lock(name="free")
+            hold_kept(held)
+            hold_kept(free)
+            free.release()
+            reading, writing = os.pipe()
+            if not os.fork():
+                assert early == [True] and not held.acquire(False)
+                try:
+                    held.release()
+                except threading.LockLost:
+                    os.write(writing, b"!")
+                    os.read(0, 1)
+                os._exit(0)
+            os.close(writing)
+            print(os.read(reading, 1).decode(), free.acquire(False), flush=True)
+            held.release()
+            os.wait()
+            """),
+        ]
+    )
+    program.hears("! False")
+    program.tell()
+    program.ends()
+
+
+def test_a_keeper_that_stands_still_loses_it_and_hears_so(start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        lock = threading.Lock(name="x")
+        hold_kept(lock)
+        say("kept")
+        os.kill(os.getpid(), signal.SIGSTOP)
+        try:
+            lock.release()
+        except threading.LockLost:
+            say("lost", lock.acquire(False))
+        """),
+        DTHREADING_LEASE=3,
+    )
+    keeper.hears("kept")
+    other = start('threading.Lock(name="x").acquire(); say("mine"); told()')
+    other.hears("mine")
+    keeper.go_on()
+    keeper.ends(says=("lost False",), complains=None)
+
+
+def test_operators_see_that_it_is_kept_and_a_killed_keeper_has_it_no_more(group: Group, start: Programs) -> None:
+    """Force does not take it: the keeper's threads would go on taking turns."""
+    keeper = start(SPINNING, DTHREADING_LEASE=60)
+    while True:
+        group.until(lambda: group.row("x").get("kept"))
+        keeper.stop()
+        row = group.row("x")
+        said = command(group, "why", "x").stdout, command(group, "release", "x", "--force").stderr
+        if row.get("kept") and group.row("x").get("kept"):
+            break
+        keeper.go_on()
+    assert all("is kept by" in text for text in said), said
+    assert group.cluster.leader().ask("release", row["namespace"], "x", row["fence"], "a test") is False
+    assert (group.row("x")["kept"], group.row("x")["waiting"]) == (True, 0)
+    keeper.kill()
+    start('say(threading.Lock(name="x").acquire())').ends(says=("True",))
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
+def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        import itertools
+        from dthreading._client.connection import keep_protocol
+        from dthreading._client.primitives import holds, kept_locks, locks, process_records, signals
+        from tests.tracing import interrupted_at
+        process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
+        lock = threading.{make}(name="x")
+        def use():
+            with lock:
+                if isinstance(lock, threading.RLock):
+                    with lock:
+                        pass
+        for step in itertools.count(1):
+            hold_kept(lock)
+            lock.release()
+            modules = (keep_protocol, holds, kept_locks, locks, signals)
+            place = interrupted_at(step, use, [module.__file__ for module in modules])
+            assert lock._value == 1 if "{make}" == "Semaphore" else not lock.locked(), place
+            if not place:
+                break
+        say(step > 30)
+        """),
+        PYTHONPATH=ROOT,
+    )
+    program.ends(says=("True",))
+
+
+@pytest.mark.parametrize("use", ["with lock: lock.fence", "repr(lock)"])
+def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str) -> None:
+    """It speaks in a session of its own, and while it waits nobody would answer a recall."""
+    program = start(
+        keeping(f"""
+        from dthreading._client.connection import runtime
+        lock, done, client = threading.RLock(name="x"), threads.Event(), runtime.client()
+        def finalizer(now):
+            try:
+                {use}
+            finally:
+                done.set()
+        hold_kept(lock)
+        lock.release()
+        session = client.session
+        client.add_duty(finalizer)
+        done.wait()
+        say(lock.locked(), client.session == session)
+        """)
+    )
+    program.ends(says=("False True",))
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
+def test_proxies_that_are_made_for_each_use_keep_it_too(start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        def use():
+            lock = threading.{make}(name="x")
+            with lock:
+                return is_kept(lock)
+        while not all(use() for _ in range(100)):
+            pass
+        """)
+    )
+    program.ends()
+
+
+def test_force_takes_a_hold_that_began_while_it_was_kept(group: Group, start: Programs) -> None:
+    """Though the group has never heard of the proxy that took it."""
+    program = start(
+        keeping("""
+        hold_kept(first := threading.Lock(name="x"))
+        first.release()
+        del first
+        lock = threading.Lock(name="x")
+        lock.acquire()
+        while local_of(lock) is not None:
+            time.sleep(0.01)
+        threading.Event(name="detachments go with this").set()
+        say("held")
+        told()
+        """)
+    )
+    program.hears("held")
+    assert command(group, "release", "x", "--force").returncode == 0
+    program.tell()
+    program.ends()
+
+
+def test_it_can_be_switched_off(start: Programs) -> None:
+    program = start(
+        """
+        lock = threading.Lock(name="x")
+        for _ in range(200):
+            with lock:
+                assert lock._proxy_holds.kept is None
+        """,
+        DTHREADING_KEEP_LOCKS=0,
+    )
+    program.ends()
+
+
+# --- semaphores
+
+
+def test_busy_threads_get_a_semaphore_and_are_never_too_many(start: Programs) -> None:
+    program = start(
+        keeping("""
+        permits, inside, seen = threading.BoundedSemaphore(2, name="x"), [], []
+        def work():
+            while len(seen) < 2000 or 2 not in crowds:
+                with permits:
+                    inside.append(1)
+                    time.sleep(0)
+                    crowds.add(len(inside))
+                    inside.pop()
+                    if is_kept(permits):
+                        seen.append(True)
+        crowds, workers = {0}, [threads.Thread(target=work) for _ in range(4)]
+        [worker.start() for worker in workers], [worker.join() for worker in workers]
+        say(max(crowds), permits._value)
+        """)
+    )
+    program.ends(says=("2 2",))
+
+
+def test_a_newcomer_finds_permits_held_and_waits_behind_the_keepers_threads(group: Group, start: Programs) -> None:
+    """And what the keeper holds comes back when it is killed."""
+    keeper = start(
+        keeping("""
+        never_idle()
+        permits = threading.Semaphore(2, name="x")
+        def wait(number):
+            (permits if number % 2 else threading.Semaphore(2, name="x")).acquire()
+            say(number)
+        hold_kept(permits)
+        permits.acquire()
+        for number in range(3):
+            threads.Thread(target=wait, args=(number,), daemon=True).start()
+            until_in_line(permits, number + 3)
+        say("waiting")
+        while told():
+            permits.release()
+        """)
+    )
+    keeper.hears("waiting")
+    assert "is kept by" in command(group, "why", "x").stdout
+    newcomer = start(
+        """
+        permits = threading.Semaphore(2, name="x")
+        say(permits.acquire(False))
+        told()
+        say(permits.acquire(), permits._value)
+        """,
+        script="newcomer",
+    )
+    newcomer.hears("False")
+    group.until_waiting("x", 3)
+    newcomer.tell()
+    group.until_waiting("x", 4)
+    for number in "012":
+        keeper.tell("release")
+        keeper.hears(number)
+    keeper.kill()
+    newcomer.ends(says=("True 1",))
+
+
+def test_releases_of_what_was_not_taken_are_the_groups(start: Programs) -> None:
+    """A bound holds, and what is counted outlives the process."""
+    program = start(
+        keeping("""
+        bounded, counter = threading.BoundedSemaphore(2, name="bounded"), threading.Semaphore(2, name="counter")
+        hold_kept(bounded)
+        try:
+            bounded.release(2)
+        except ValueError:
+            say(bounded._value)
+        hold_kept(counter)
+        counter.release()
+        counter.release()
+        for _ in range(200):
+            with counter:
+                assert not is_kept(counter)
+        counter.acquire(), counter.acquire()
+        """)
+    )
+    program.ends(says=("1",))
+    start('say(threading.Semaphore(2, name="counter")._value)').ends(says=("1",))
+
+
+def test_a_permit_that_is_held_for_long_keeps_nobody_from_the_others(start: Programs) -> None:
+    program = start(
+        keeping("""
+        never_idle()
+        permits = threading.Semaphore(2, name="x")
+        holder = threads.Thread(target=permits.acquire)
+        holder.start(), holder.join()
+        for _ in range(200):
+            with permits:
+                pass
+        say(permits._value)
+        """)
+    )
+    program.ends(says=("1",))
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [("Lock(", "RLock("), ("Semaphore(2,", "Semaphore(3,"), ("Semaphore(", "BoundedSemaphore(")]
+)
+def test_another_kind_of_the_same_name_is_refused(start: Programs, first: str, second: str) -> None:
+    program = start(
+        keeping(f"""
+        lock = threading.{first} name="x")
+        hold_kept(lock)
+        lock.release()
+        other = threading.{second} name="x")
+        for _ in range(2):
+            try:
+                other.acquire()
+            except threading.DThreadingError as error:
+                say(type(error).__name__)
+        """)
+    )
+    program.ends(says=("ObjectMismatch",) * 2)
+
+
+def test_a_forked_child_leaves_a_kept_permit_to_its_parent(start: Programs) -> None:
+    program = start.run(
+        [
+            *QUIET,
+            "-c",
+            "import os, time\nimport dthreading as threading\n"
+            + keeping("""
+            permits = threading.Semaphore(2, name="x")
+            hold_kept(permits)
+            if not os.fork():
+                try:
+                    permits.release()
+                except threading.LockLost:
+                    print(permits.acquire(False), permits.acquire(False), flush=True)
+                    permits.release()
+                os._exit(0)
+            os.wait()
+            permits.release()
+            with permits, permits:
+                print(permits._value)
+            """),
+        ]
+    )
+    program.ends(says=("True False", "0"))
+
+
+def test_a_deadlock_at_a_kept_semaphore_is_found(start: Programs) -> None:
+    program = start(
+        keeping("""
+        permits, lock, has = threading.Semaphore(name="x"), threading.Lock(name="y"), threads.Event()
+        def enter(inner):
+            try:
+                with inner:
+                    pass
+            except threading.Deadlock:
+                say("deadlock")
+        def other():
+            with lock:
+                has.set()
+                enter(permits)
+        hold_kept(permits)
+        thread = threads.Thread(target=other)
+        thread.start(), has.wait()
+        enter(lock)
+        permits.release()
+        thread.join()
+        """),
+        DTHREADING_ON_DEADLOCK="raise",
+    )
+    program.ends(says=("deadlock",), complains=None)
+
+
+# --- proxies that are made for each use
+
+
+@pytest.mark.parametrize("make", ["RLock", "Semaphore"])
+def test_a_new_proxy_releases_what_another_has_acquired(start: Programs, make: str) -> None:
+    """And nothing of it stays on record, which would keep this thread out of the line for ever."""
+    program = start(
+        keeping(f"""
+        from dthreading._client.proxies.process_records import outliving
+        never_idle()
+        lock = threading.{make}(name="x")
+        for acquire in (lock.acquire, lambda: hold_kept(lock)):
+            acquire()
+            threading.{make}(name="x").release()
+            assert not outliving
+        assert is_kept(lock)
+        """)
+    )
+    program.ends()
+
+
+@pytest.mark.parametrize("make", ["Lock", "Semaphore"])
+def test_what_was_held_of_a_deleted_one_is_not_given_to_the_next(group: Group, start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        never_idle()
+        hold_kept(first := threading.{make}(name="x"))
+        first.release()
+        held = threading.{make}(name="x")
+        held.acquire()
+        say("held")
+        told()
+        while is_kept(held):
+            time.sleep(0.001)
+        try:
+            held.release()
+        except threading.ObjectGone:
+            say("gone")
+        new = threading.{make}(name="x")
+        say(new.acquire(False), new.acquire(False))
+        """)
+    )
+    program.hears("held")
+    assert group.cluster.leader().ask("delete", group.row("x")["namespace"], "x")
+    program.tell()
+    program.ends(says=("gone", "True False"), complains=None)
+
+
+@pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
+def test_a_proxy_of_a_deleted_one_takes_no_turn_in_the_next(start: Programs, make: str) -> None:
+    """The next one is kept only once that proxy is gone."""
+    program = start(
+        keeping(f"""
+        never_idle()
+        with (old := threading.{make}(name="x")):
+            pass
+        threading.delete("x")
+        new = threading.{make}(name="x")
+        for _ in range(200):
+            with new:
+                pass
+        try:
+            say(old.acquire())
+        except threading.ObjectGone:
+            say("gone")
+        say(new.acquire(False))
+        new.release()
+        del old
+        hold_kept(new)
+        """)
+    )
+    program.ends(says=("gone", "True"), complains=None)
+
+
+def test_it_stays_kept_when_an_older_proxy_goes(start: Programs) -> None:
+    program = start(
+        keeping("""
+        never_idle()
+        with (older := threading.Lock(name="x")):
+            pass
+        hold_kept(lock := threading.Lock(name="x"))
+        del older
+        threading.Event(name="detachments go with this").set()
+        say(is_kept(lock), lock.fence > 0)
+        lock.release()
+        say(lock.locked())
+        """)
+    )
+    program.ends(says=("True True", "False"))
+
+
+def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
+    """Though the recall is late."""
+    program = start(
+        keeping("""
+        from dthreading._client.connection import runtime
+        never_idle()
+        hold_kept(old := threading.Semaphore(name="x"))
+        is_busy, is_done = threads.Event(), threads.Event()
+        runtime.client().add_duty(lambda now: is_busy.set() or is_done.wait() and None)
+        is_busy.wait()
+        threading.delete("x")
+        say(bool(is_kept(old)))
+        is_done.set()
+        say(threading.Semaphore(name="x").acquire(False))
+        """)
+    )
+    program.ends(says=("False", "True"), complains=None)
+
+
+@pytest.mark.parametrize(("first", "second"), [("RLock(", "Lock("), ("Semaphore(2,", "Semaphore(3,")])
+def test_another_kind_of_the_same_name_releases_nothing(start: Programs, first: str, second: str) -> None:
+    program = start(
+        keeping(f"""
+        lock, other = threading.{first} name="x"), threading.{second} name="x")
+        for _ in range(2):
+            hold_kept(lock)
+            try:
+                other.release()
+            except threading.ObjectMismatch:
+                say("refused")
+            lock.release()
+        """)
+    )
+    program.ends(says=("refused",) * 2)

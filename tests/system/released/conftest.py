@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The released code beside today's, unpacked once for each process that runs tests."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.system.released import revisions
+
+
+@pytest.fixture(scope="session")
+def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+    """Gives the folder with the code of a revision."""
+
+    @functools.cache
+    def folder(revision: str) -> Path:
+        try:
+            return revisions.unpack(revision, tmp_path_factory.mktemp("released"))
+        except revisions.NoSuchRevisionError as error:
+            pytest.skip(f"the released code cannot be had here, so nothing is compared with it: {error}")
+
+    return folder
+
+
+@pytest.fixture(scope="session", params=revisions.RELEASES)
+def released(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
+    """Each release in turn."""
+    return unpacked(revisions.RELEASES[request.param])
+
+
+@pytest.fixture(scope="session", params=["first", "second"])
+def release_0_1(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
+    """Each of the two releases that are numbered 0.1.0."""
+    return unpacked(revisions.RELEASES[request.param])
+
+
+@pytest.fixture(scope="session")
+def first_release(unpacked: Callable[[str], Path]) -> Path:
+    """For what only that one does."""
+    return unpacked(revisions.FIRST)
+
+
+@pytest.fixture(scope="session")
+def previous_release(unpacked: Callable[[str], Path]) -> Path:
+    """The latest, from which groups are upgraded."""
+    return unpacked(revisions.PREVIOUS)

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Another revision of this project beside the present one, from the clone's own history: its replicas, its clients, its
+commands.
+"""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import sys
+import tomllib
+import zipfile
+from pathlib import Path
+from typing import Any, Final
+
+ROOT: Final = Path(__file__).resolve().parents[3]
+
+RELEASES: Final = {
+    "first": "190cab75fd4ebd183b60c8db4cf3dfa4c3b0d400",
+    "second": "b587be1da6f7b48b2af0b4cf4491ba73b9af2ee9",
+    "third": "d41bb0424ad5314c26f4877246e48e2f5f751ffd",
+}
+"""Oldest first. Whoever wrote a program, data or a pickle with one finds that it works in every later one."""
+
+FIRST: Final = RELEASES["first"]
+PREVIOUS: Final = list(RELEASES.values())[-1]
+
+
+class NoSuchRevisionError(Exception):
+    """Git does not have it here: a shallow clone, or no clone at all. It says so in its own words."""
+
+
+def unpack(revision: str, folder: Path) -> Path:
+    """All files of that revision, in `folder`, and its number where pip would note it: a replica compares the two."""
+    try:
+        command = ["git", "archive", "--format=zip", revision]
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
+    except FileNotFoundError:
+        raise NoSuchRevisionError("git is not installed") from None
+    except subprocess.CalledProcessError as error:
+        raise NoSuchRevisionError(error.stderr.decode(errors="replace").strip()) from None
+    with zipfile.ZipFile(io.BytesIO(archive)) as files:
+        files.extractall(folder)
+    number = _project(folder)["version"]
+    noted = folder / f"dthreading-{number}.dist-info"
+    noted.mkdir(exist_ok=True)
+    (noted / "METADATA").write_text(f"Metadata-Version: 2.1\nName: dthreading\nVersion: {number}\n")
+    return folder
+
+
+def environment(tree: Path) -> dict[str, str]:
+    """What makes an interpreter find both packages in `tree`, wherever it is started and whatever is installed."""
+    return {"PYTHONPATH": str(tree), "PYTHONSAFEPATH": "1"}
+
+
+def command(tree: Path, name: str) -> list[str]:
+    """Starts that revision's `dthreading` or `dthreading-server`, in its environment."""
+    module, _, function = scripts(tree)[name].partition(":")
+    return [sys.executable, "-c", f"import sys; from {module} import {function}; sys.exit({function}())"]
+
+
+def scripts(tree: Path) -> dict[str, str]:
+    """The commands that it installs, and the function that each calls."""
+    found: dict[str, str] = _project(tree)["scripts"]
+    return found
+
+
+def version(tree: Path) -> tuple[int, ...]:
+    """Its number, as pip compares it."""
+    return tuple(int(part) for part in _project(tree)["version"].split("."))
+
+
+def _project(tree: Path) -> Any:
+    return tomllib.loads((tree / "pyproject.toml").read_text(encoding="utf-8"))["project"]

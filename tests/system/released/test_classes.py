@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects of users' classes that the previous release has kept go on, with the programs that use them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import Cluster
+from tests.system.programs import Program, Programs
+from tests.system.released.revisions import ROOT
+from tests.system.released.test_mixed_versions import group, start, typed, upgraded
+
+__all__ = ["start"]
+
+SHOP = """
+    from collections import deque
+    from dataclasses import dataclass
+    from decimal import Decimal
+    from dthreading.objects import left, named, reads, replicated, when
+    from dthreading.objects.ready import Counter
+
+    @dataclass
+    class Order:
+        what: str
+        price: Decimal
+
+    @replicated
+    class Shop:
+        def __init__(self):
+            self.orders, self.open, self.gone, self.times = {}, deque(), 0, []
+        def order(self, what):
+            self.orders[what] = Order(what, Decimal(len(what)) / 4)
+            self.open.append(self.orders[what])
+            self.times.append(time.time())
+            return self.times[-1]
+        @when(lambda self: len(self.open) > 2)
+        def take(self):
+            self.open[0].price *= 2
+            return self.open.popleft().what
+        @left
+        def _left(self, who):
+            self.gone += 1
+        @reads
+        def all(self):
+            return [str(one.price) for one in self.orders.values()], self.gone, self.times
+
+    if __name__ == "__main__":
+        shop, counter = named("shop", Shop), named("counter", Counter)
+        while (line := told()) != "end":
+            say(eval(line))
+"""
+
+
+def asked(program: Program, expression: str) -> str:
+    program.tell(expression)
+    return program.hears()
+
+
+def opened(cluster: Cluster, tree: Path, programs: Programs) -> Program:
+    """The first program, on a group that knows its classes."""
+    program = programs(SHOP, script="shop")
+    for name in (f"{programs.folder / 'shop.py'}:Shop", "dthreading.objects.ready:Counter"):
+        typed(cluster, tree, "objects", "add", name)
+    return program
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_objects_and_those_who_wait_at_them_outlive_an_upgrade(
+    size: int, previous_release: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
+) -> None:
+    """From a snapshot and the log behind it, which ends elsewhere on each replica."""
+    with group(previous_release, size) as cluster:
+        programs = start(cluster, previous_release)
+        old, waiter = opened(cluster, previous_release, programs), programs(SHOP, script="shop")
+        times = [asked(old, "counter.add(5) and shop.order('a')")]
+        typed(cluster, previous_release, "backup", str(tmp_path / "backup"))
+        times.append(asked(old, "counter.add(2) and shop.order('bb')"))
+        waiter.tell("shop.take()")
+        cluster.until(lambda: any(row["waiting"] for row in cluster.leader().ask("locks")))
+        for node in cluster.nodes:
+            upgraded(cluster, node)
+        new = start(cluster, ROOT)(SHOP, script="shop")
+        assert asked(new, "shop.all()") == f"(['0.25', '0.5'], 0, [{', '.join(times)}])"
+        assert asked(old, "shop.order('ccc') and counter.add()") == "8"
+        waiter.hears("a")
+        waiter.tell("end")
+        waiter.ends(complains=None)
+        cluster.until(lambda: asked(old, "shop.all()[:2]") == "(['0.50', '0.5', '0.75'], 1)")
+        cluster.kill()
+        for node in cluster.nodes:
+            node.start(wait=False)
+        assert asked(new, "shop.all()[:2], counter.value()") == "((['0.50', '0.5', '0.75'], 1), 8)"
+
+
+@pytest.mark.parametrize("replicas", ["released", "today"])
+def test_programs_of_both_versions_share_an_object(
+    replicas: str, previous_release: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    tree, other = (previous_release, ROOT) if replicas == "released" else (ROOT, previous_release)
+    with group(tree, memory=True) as cluster:
+        one, another = opened(cluster, tree, start(cluster, tree)), start(cluster, other)(SHOP, script="shop")
+        for program, what in (one, "a"), (another, "bb"), (one, "ccc"):
+            assert asked(program, f"shop.order({what!r}) and counter.add()") == str(len(what))
+        assert asked(another, "shop.take(), shop.all()[:2]") == "('a', (['0.50', '0.5', '0.75'], 0))"

@@ -1,0 +1,396 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Released programs and replicas beside today's: they share objects, and a group that is upgraded keeps all it had.
+
+One program, the holder, leaves something in each kind of object and waits in some; another one finds it all and lets it
+go on. Both are written as users of the released version write them. What differs from test to test is whose code they
+run on, and whose code the replicas run on, before and after.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.cluster import Cluster, Node
+from tests.project.test_documents import program_of
+from tests.system.busy_clients import Busy
+from tests.system.programs import Program, Programs, end_embedded, home_of_a_user, without_a_group
+from tests.system.released import revisions
+from tests.system.released.revisions import ROOT
+
+PATIENCE_S = "120"
+"""A lease that no busy machine outlives."""
+
+COMMON = """
+    from fractions import Fraction
+    from threading import Thread
+
+    lock, rlock = threading.Lock(name="lock"), threading.RLock(name="rlock")
+    semaphore, bounded = threading.Semaphore(3, name="semaphore"), threading.BoundedSemaphore(2, name="bounded")
+    event, later = threading.Event(name="event"), threading.Event(name="later")
+    barrier = threading.Barrier(2, name="barrier")
+    condition = threading.Condition(name="condition")
+    fifo, lifo = queue.Queue(name="fifo"), queue.LifoQueue(name="lifo")
+    ordered, simple = queue.PriorityQueue(name="ordered"), queue.SimpleQueue(name="simple")
+    full, undone = queue.Queue(1, name="full"), queue.Queue(name="undone", redeliver=True)
+    ITEMS = ["text", 7, 2.5, None, (1, b"x"), {"a": [1, 2]}, Fraction(1, 3), 1 << 100, {5}]
+"""
+
+HOLDER = f"""{COMMON}
+    lock.acquire(), rlock.acquire(), rlock.acquire(), semaphore.acquire(), bounded.acquire()
+    event.set()
+    for item in ITEMS:
+        fifo.put(item), lifo.put(item), simple.put(item)
+    for item in (3, "c"), (1, "a"), (2, "b"), (1, "a too"):
+        ordered.put(item)
+    full.put("first")
+    undone.put("begun"), undone.put("not begun")
+    assert undone.get() == "begun"
+    heard = {{}}
+
+    def hears(name, call):
+        def run(): heard[name] = call()
+        thread = Thread(target=run)
+        thread.start()
+        return thread
+
+    def notified():
+        with condition: return condition.wait()
+
+    waiting = [
+        hears("later", later.wait),
+        hears("barrier", barrier.wait),
+        hears("condition", notified),
+        hears("full", lambda: full.put("second")),
+        hears("join", undone.join),
+    ]
+    say("holds", lock.fence)
+    assert told() == "finish"
+    undone.task_done()
+    for thread in waiting:
+        thread.join()
+    assert heard == {{"later": True, "barrier": 0, "condition": True, "full": None, "join": None}}, heard
+    assert lock.locked() and lock.fence
+    lock.release(), rlock.release(), rlock.release(), semaphore.release(), bounded.release()
+    try:
+        threading.Lock(name="nobody's").release()  # the other one may be the visitor's by now
+    except RuntimeError as error:
+        assert str(error) == "release unlocked lock"
+    say("released")
+"""
+
+VISITOR = f"""{COMMON}
+    assert not lock.acquire(blocking=False)
+    assert not rlock.acquire(timeout=0.01)
+    assert [semaphore.acquire(blocking=False) for _ in range(3)] == [True, True, False]
+    assert [bounded.acquire(blocking=False) for _ in range(2)] == [True, False]
+    semaphore.release(2), bounded.release()
+    assert event.is_set() and not later.is_set()
+    assert [fifo.get_nowait() for _ in ITEMS] == ITEMS
+    assert [lifo.get_nowait() for _ in ITEMS] == ITEMS[::-1]
+    assert [simple.get_nowait() for _ in ITEMS] == ITEMS
+    for nothing in fifo, lifo, simple:
+        try:
+            nothing.get_nowait()
+        except queue.Empty:
+            pass
+        else:
+            raise AssertionError(nothing)
+    assert [ordered.get() for _ in range(4)] == [(1, "a"), (1, "a too"), (2, "b"), (3, "c")]
+    assert [full.get(), full.get()] == ["first", "second"]
+    assert undone.get() == "not begun"
+    undone.task_done()
+    later.set()
+    assert barrier.wait() == 1
+    with condition:
+        condition.notify()
+    try:
+        threading.Barrier(3, name="barrier").wait()
+    except threading.ObjectMismatch:
+        say("found")
+    lock.acquire()
+    say("holds", lock.fence)
+    lock.release()
+"""
+
+WAITING = {"later": 1, "barrier": 1, "condition": 1, "full": 1, "undone": 1}
+"""How many the holder leaves waiting in which objects."""
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[[Cluster, Path], Programs]]:
+    """Starts programs on the code of a tree, against a group."""
+    made = []
+
+    def programs(cluster: Cluster, tree: Path) -> Programs:
+        folder = tmp_path / str(len(made))
+        folder.mkdir()
+        environment = cluster.client_environment(DTHREADING_LEASE=PATIENCE_S, **revisions.environment(tree))
+        made.append(Programs(environment, folder))
+        return made[-1]
+
+    yield programs
+    for each in made:
+        each.close()
+
+
+def group(tree: Path, size: int = 1, *, memory: bool = False) -> Cluster:
+    """Replicas that run on the code of a tree; not started."""
+    cluster = Cluster(size, memory=memory)
+    cluster.terms.environment |= revisions.environment(tree)
+    return cluster
+
+
+def typed(cluster: Cluster, tree: Path, *words: str) -> str:
+    """What that version's `dthreading` prints, asked of those that run."""
+    servers = ",".join(node.address for node in cluster.nodes if node.running)
+    environment = cluster.client_environment(DTHREADING_SERVERS=servers, **revisions.environment(tree))
+    command = [*revisions.command(tree, "dthreading"), *words]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def objects(cluster: Cluster) -> dict[str, dict[str, Any]]:
+    """What is in each object, who holds it and who waits for it."""
+    return {each["name"]: each for each in cluster.leader().ask("locks")}
+
+
+def has_all(now: Any, before: Any) -> bool:
+    """Whether whoever read one of these answers finds all of it in the other, which may say more."""
+    if isinstance(before, dict) and isinstance(now, dict):
+        # For how long something is so may be another second by now.
+        told = before.keys() - {"for_s", "or_longer"}
+        return all(key in now and has_all(now[key], before[key]) for key in told)
+    if isinstance(before, list | tuple) and isinstance(now, list | tuple):
+        return len(before) == len(now) and all(map(has_all, now, before))
+    return bool(now == before)
+
+
+def left_there(cluster: Cluster, programs: Programs) -> tuple[Program, int]:
+    """The holder, once all is as it leaves it, and its lock's fence."""
+    holder = programs(HOLDER, script="holder")
+    fence = int(holder.hears().removeprefix("holds "))
+    cluster.until(lambda: {name: row["waiting"] for name, row in objects(cluster).items() if row["waiting"]} == WAITING)
+    return holder, fence
+
+
+def taken_up(holder: Program, fence: int, programs: Programs) -> None:
+    """Another program finds it all, and both come to their end."""
+    visitor = programs(VISITOR, script="visitor")
+    visitor.hears("found")
+    holder.tell("finish")
+    holder.ends(says=("released",), complains=None)
+    assert all("no replica has answered" in line for line in holder.complaints().splitlines()), "a start may take long"
+    assert int(visitor.hears().removeprefix("holds ")) > fence
+    visitor.ends()
+
+
+@pytest.mark.parametrize("replicas", ["released", "today"])
+def test_clients_of_both_versions_share_objects(
+    replicas: str, released: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """On replicas of either. What the commands show of a group has the same form, whichever side is the older."""
+    tree, other = (released, ROOT) if replicas == "released" else (ROOT, released)
+    with group(tree, memory=True) as cluster:
+        holder, fence = left_there(cluster, start(cluster, other))
+        for question in ("locks",), ("members", "list"):
+            now, before = (json.loads(typed(cluster, each, *question, "--json")) for each in (ROOT, released))
+            assert has_all(now, before)
+        taken_up(holder, fence, start(cluster, tree))
+
+
+BUSY = """
+    lock = threading.Lock(name="busy")
+    for _ in range(150):
+        with lock:
+            pass
+    say("busy")
+    while True:
+        with lock:
+            pass
+"""
+
+
+def test_released_replicas_refuse_to_leave_a_lock_with_a_program(
+    released: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """It goes on as ever, and says nothing of that."""
+    with group(released, memory=True) as cluster:
+        program = start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None)
+        program.hears("busy")
+        assert not program.complaints()
+
+
+def test_a_released_program_recalls_a_kept_lock(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+    with group(ROOT, memory=True) as cluster:
+        start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None).hears("busy")
+        cluster.until(lambda: objects(cluster)["busy"].get("kept"))
+        visitor = start(cluster, released)('say(threading.Lock(name="busy").acquire()); told()', script="visitor")
+        visitor.hears("True")
+        cluster.until(lambda: objects(cluster)["busy"]["waiting"] == 1)
+
+
+SNAPSHOTS_OFTEN = """
+import sys
+from replicas.cli import main
+try:
+    from replicas.replica import snapshot_policy as snapshots
+except ImportError:
+    from replicas.replica import snapshots
+snapshots.ENTRIES = 40
+sys.exit(main())
+"""
+"""The released server, which writes a snapshot while the holder fills the objects, and not only after 50 000 calls."""
+
+
+def test_data_that_the_released_version_wrote_is_opened_whole(
+    released: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """From a snapshot and the log behind it. The group is one replica, so nothing can come from anywhere else. Those
+    who held and waited are still there and go on.
+    """
+    cluster = group(released)
+    (replica,) = cluster.nodes
+    (released / "snapshots_often.py").write_text(SNAPSHOTS_OFTEN)
+    replica.program = "snapshots_often"
+    with cluster:
+        holder, fence = left_there(cluster, start(cluster, released))
+        cluster.until(lambda: 0 < replica.ask("status")["snapshot"] < replica.ask("status")["applied"])
+        before = objects(cluster)
+        replica.kill()
+        replica.program = "replicas.cli"
+        cluster.terms.environment |= revisions.environment(ROOT)
+        replica.start()
+        assert has_all(objects(cluster), before)
+        taken_up(holder, fence, start(cluster, ROOT))
+
+
+def test_a_group_is_upgraded_replica_by_replica(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+    """While programs use it. Its members had changed before, and they are the same after a restart of all."""
+    with group(released, 3) as cluster:
+        newcomer = cluster.newcomer().listen()
+        typed(cluster, released, "members", "replace", cluster.nodes[0].address, newcomer.address)
+        newcomer.wait_ready()
+        cluster.nodes[0].wait()
+        members = cluster.nodes[1:]
+        listed = addresses(cluster, released)
+        holder, fence = left_there(cluster, start(cluster, released))
+        before = objects(cluster)
+        cluster.terms.environment |= revisions.environment(ROOT)
+        for node in members:
+            assert node.stop() == 0
+            node.start()
+            assert has_all(objects(cluster), before)
+        cluster.kill()
+        for node in members:
+            node.start(wait=False)
+        for node in members:
+            node.wait_ready()
+        assert addresses(cluster, ROOT) == listed
+        taken_up(holder, fence, start(cluster, ROOT))
+
+
+def upgraded(cluster: Cluster, node: Node) -> None:
+    """That replica goes on with today's code."""
+    assert node.stop() == 0
+    cluster.terms.environment |= revisions.environment(ROOT)
+    node.start()
+
+
+@pytest.mark.deep
+def test_programs_of_both_versions_are_busy_while_a_group_is_upgraded(released: Path, tmp_path: Path) -> None:
+    """No call of theirs fails, nobody holds what another one has, and one history explains all that they were told."""
+    with group(released, 3) as cluster:
+        versions = [revisions.environment(tree) for tree in (released, ROOT)]
+        busy = Busy(cluster, tmp_path, count=4, environments=versions)
+        try:
+            busy.go_on()
+            for node in cluster.nodes:
+                upgraded(cluster, node)
+                busy.go_on()
+            busy.end()
+        finally:
+            busy.close()
+
+
+def test_operators_of_today_ask_and_take_in_a_group_of_both_versions(
+    first_release: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """A released program is not asked what it does not know, and loses a lock on released replicas as on today's."""
+    with group(first_release, 3) as cluster:
+        first, second, _ = cluster.nodes
+        upgraded(cluster, first)
+        upgraded(cluster, second)
+        typed(cluster, ROOT, "members", "transfer-leader", first.address)
+        program = """
+            lock = threading.RLock(name="lock")
+            lock.acquire(), lock.acquire()
+            say("holds")
+            assert told() == "release"
+            try:
+                lock.release()
+            except RuntimeError as error:
+                say(error)
+        """
+        holder = start(cluster, first_release)(program)
+        holder.hears("holds")
+        assert "  where it stands it does not say" in typed(cluster, ROOT, "why", "lock")
+        assert [known["name"] for known in json.loads(typed(cluster, ROOT, "top", "--json"))["objects"]] == ["lock"]
+        assert "took RLock 'lock'" in typed(cluster, ROOT, "release", "--force", "lock")
+        holder.tell("release")
+        holder.ends(says=("cannot release un-acquired lock",))
+
+        def seen() -> list[tuple[int, str]]:
+            return [(answer["applied"], answer["digest"]) for answer in (node.ask("status") for node in cluster.nodes)]
+
+        cluster.until(lambda: len(set(seen())) == 1)
+
+
+def addresses(cluster: Cluster, tree: Path) -> dict[int, str]:
+    """The members by their ids, as that version lists them."""
+    cluster.leader()
+    answer = json.loads(typed(cluster, tree, "members", "list", "--json"))
+    return {member["replica"]: member["address"] for member in answer["members"]}
+
+
+EMBEDDED = """
+    tasks = queue.Queue(name="tasks")
+    say(tasks.get_nowait() if tasks.qsize() else "nothing")
+    tasks.put(sys.argv[1])
+"""
+
+
+def test_who_has_configured_nothing_upgrades_without_a_thought(released: Path, tmp_path: Path) -> None:
+    """Today's programs find the group that a released one has started for this user, and later start it on its data."""
+    with home_of_a_user() as home:
+
+        def run(tree: Path, item: str, says: str) -> None:
+            with Programs(without_a_group(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs:
+                programs(EMBEDDED, item, **revisions.environment(tree)).ends(says=(says,))
+
+        run(released, "released", says="nothing")
+        run(ROOT, "today's", says="released")
+        run(released, "released again", says="today's")
+        end_embedded(home)
+        run(ROOT, "", says="released again")
+
+
+PAGES = ("README.md", "docs/errors.md", "docs/guarantees.md", "docs/reference.md", "docs/swap.md", "docs/testing.md")
+"""The released pages that have programs."""
+
+
+def test_programs_of_the_released_pages_run(released: Path, tmp_path: Path) -> None:
+    """Whoever copied them has programs like these."""
+    with group(ROOT, memory=True) as cluster:
+        for page in PAGES:
+            script = tmp_path / f"{Path(page).stem}_page.py"
+            script.write_text(program_of(released / page))
+            here = cluster.client_environment(DTHREADING_NAMESPACE=page, **revisions.environment(ROOT))
+            subprocess.run([sys.executable, "-W", "error", script], cwd=tmp_path, env=here, check=True)

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What one version has written down the other reads: pickled locks and queues, errors, items, histories.
+
+The same two programs run on either code, one writes and one reads.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import Cluster
+from tests.system.programs import Programs
+from tests.system.released import revisions
+from tests.system.released.revisions import ROOT
+
+WRITER = """
+    import os, pickle
+    from pathlib import Path
+    from dthreading import errors
+    from dthreading.testing.history import History
+    from dthreading.wire.values import encode_item
+
+    def made(**name):
+        every = {
+            "lock": threading.Lock, "rlock": threading.RLock, "condition": threading.Condition,
+            "semaphore": lambda **name: threading.Semaphore(2, **name),
+            "bounded": lambda **name: threading.BoundedSemaphore(2, **name),
+            "event": threading.Event, "barrier": lambda **name: threading.Barrier(5, **name),
+            "fifo": queue.Queue, "lifo": queue.LifoQueue, "simple": queue.SimpleQueue,
+            "ordered": lambda **name: queue.PriorityQueue(key=len, **name),
+        }
+        found = {kind: make(**{key: f"{value} {kind}" for key, value in name.items()}) for kind, make in every.items()}
+        for each in "lock", "rlock", "condition", "semaphore", "bounded":
+            found[each].acquire()
+        found["event"].set()
+        for each in "fifo", "lifo", "simple", "ordered":
+            found[each].put("longer"), found[each].put("long")
+        return found
+
+    every = {"named": made(name="one"), "private": made()}
+    Path("proxies").write_bytes(pickle.dumps(every))
+
+    raised = [getattr(errors, name) for name in errors.__all__ if isinstance(getattr(errors, name), type)]
+    raised = [error for error in raised if error.__name__ in os.environ["BOTH_KNOW"].split()]
+    raised = [error("a sentence") for error in raised]
+    raised += [errors.TasksLost("a sentence", 3), errors.ItemUnreadable("a sentence", b"payload")]
+    Path("errors").write_bytes(pickle.dumps(raised))
+    say([(type(error).__name__, error.args, vars(error)) for error in raised])
+
+    items = [None, 1 << 70, ("a", b"b", 2.5, [True]), {1: {"two"}}, queue.Empty]
+    Path("items").write_bytes(pickle.dumps([encode_item(item) for item in items]))
+
+    history = History()
+    lock = history.watch(threading.Lock(name="watched"))
+    lock.acquire(), lock.release()
+    Path("history").write_text(history.to_json())
+    told()
+"""
+
+READER = """
+    import pickle
+    from pathlib import Path
+    from dthreading.testing.history import History
+    from dthreading.wire.values import decode_item
+
+    raised = pickle.loads(Path("errors").read_bytes())
+    say([(type(error).__name__, error.args, vars(error)) for error in raised])
+    items = [decode_item(item) for item in pickle.loads(Path("items").read_bytes())]
+    assert items == [None, 1 << 70, ("a", b"b", 2.5, [True]), {1: {"two"}}, queue.Empty]
+    history = History.from_json(Path("history").read_text())
+    assert len(history.calls) == 2
+    history.check()
+
+    for way, found in pickle.loads(Path("proxies").read_bytes()).items():
+        for each in "lock", "rlock", "condition":
+            assert not found[each].acquire(blocking=False), (way, each)
+        for each in "semaphore", "bounded":
+            assert [found[each].acquire(blocking=False) for _ in range(2)] == [True, False], (way, each)
+        assert found["event"].is_set(), way
+        assert found["barrier"].parties == 5, way
+        assert [found["fifo"].get(), found["fifo"].get()] == ["longer", "long"], way
+        assert [found["simple"].get(), found["simple"].get()] == ["longer", "long"], way
+        assert [found["lifo"].get(), found["lifo"].get()] == ["long", "longer"], way
+        found["ordered"].put("l")
+        assert [found["ordered"].get() for _ in range(3)] == ["l", "long", "longer"], way
+    say("all is there")
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, memory=True) as one:
+        yield one
+
+
+@pytest.mark.parametrize("writes", ["released", "today"])
+def test_what_one_version_writes_the_other_reads(writes: str, released: Path, cluster: Cluster, tmp_path: Path) -> None:
+    """A pickled lock is the same lock in the other process, be it named or private, and so on."""
+    writer, reader = (released, ROOT) if writes == "released" else (ROOT, released)
+    errors = re.findall(r'^    "(\w+)",$', (released / "dthreading" / "errors.py").read_text(), re.MULTILINE)
+    settings = {"DTHREADING_NAMESPACE": writes, "DTHREADING_NAMING": "auto"}  # private objects are meant
+    settings["BOTH_KNOW"] = " ".join(errors)
+    with Programs(cluster.client_environment(**settings), tmp_path) as programs:
+        first = programs(WRITER, script="writer", **revisions.environment(writer))
+        raised = first.hears()
+        second = programs(READER, script="reader", **revisions.environment(reader))
+        second.ends(says=(raised, "all is there"))
+        first.tell()
+        first.ends()

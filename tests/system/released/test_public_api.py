@@ -1,0 +1,218 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What programs, operators and files say to the released version is still understood: names, arguments, command
+options, settings, limits. Compared by what both versions say of themselves, so nothing has to be listed here.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.project.test_documents import rows
+from tests.system.released import revisions
+from tests.system.released.revisions import ROOT
+
+IMPORTED = (
+    "dthreading",
+    "dthreading.queue",
+    "dthreading.asyncio",
+    "dthreading.errors",
+    "dthreading.objects",
+    "dthreading.objects.ready",
+    "dthreading.testing.groups",
+    "dthreading.testing.history",
+    "dthreading.testing.local",
+    "dthreading.testing.machines",
+    "dthreading.testing.nemesis",
+    "dthreading.testing.resource",
+    "dthreading.wire.limits",
+    "dthreading.wire.values",
+    "replicas.cli",
+)
+"""The modules that the released pages name, and with them any program may."""
+
+Surface = dict[str, dict[str, Any]]
+
+
+@functools.cache
+def surface(tree: Path) -> Surface:
+    """What the code in `tree` says of itself; see public_api.py."""
+    commands = [f"{name}={place}" for name, place in revisions.scripts(tree).items()]
+    places = {module: tree / module.replace(".", "/") for module in IMPORTED}
+    modules = [module for module, place in places.items() if place.is_dir() or place.with_suffix(".py").exists()]
+    asked = [sys.executable, Path(__file__).with_name("public_api.py"), *modules, "--", *commands]
+    answer = subprocess.run(asked, env=revisions.environment(tree), capture_output=True, text=True, check=False)
+    assert answer.returncode == 0, answer.stderr
+    said: Surface = json.loads(answer.stdout)
+    return said
+
+
+@pytest.fixture(scope="module")
+def today() -> Surface:
+    return surface(ROOT)
+
+
+@pytest.fixture(scope="module")
+def before(released: Path) -> Surface:
+    return surface(released)
+
+
+def test_all_names_and_options_are_there_and_take_what_they_took(before: Surface, today: Surface) -> None:
+    """Whatever a program calls, catches or reads, and whatever is typed or stands in a unit file."""
+    assert {"dthreading.Lock.acquire", "dthreading-server --data-dir", "dthreading members replace"} <= set(before)
+    assert not list(missed(before, today))
+
+
+def test_an_interface_that_has_grown_has_a_new_number(previous_release: Path, today: Surface) -> None:
+    """Else `pip install --upgrade` does nothing, and nobody can ask for the version that has what he needs."""
+    then, now = revisions.version(previous_release), revisions.version(ROOT)
+    assert now >= then
+    grown = list(missed(today, surface(previous_release)))  # what somebody would miss who went back
+    assert now[:2] > then[:2] or not grown, "raise the minor version"
+
+
+def test_growth_is_seen(first_release: Path, today: Surface) -> None:
+    """The two releases that call themselves 0.1.0 would not have passed."""
+    grown = set(missed(today, surface(first_release)))
+    assert {"dthreading backup is gone", "dthreading-server --domain is gone", "dthreading.NotAllowed is gone"} <= grown
+
+
+def test_each_class_is_found_where_pickles_and_filters_look_for_it(before: Surface) -> None:
+    """Its module may have moved; the name that was written down has not."""
+    places = {said["place"]: name for name, said in before.items() if "place" in said}
+    ask = "import sys, pydoc; [print(pydoc.locate(sys.argv[i]) is pydoc.locate(sys.argv[i + 1]))"
+    ask += " for i in range(1, len(sys.argv), 2)]"
+    ours = [(place.replace(":", "."), name) for place, name in places.items() if place.startswith("dthreading")]
+    command = [sys.executable, "-c", ask, *[each for pair in ours for each in pair]]
+    answer = subprocess.run(command, env=revisions.environment(ROOT), capture_output=True, text=True, check=True)
+    found = answer.stdout.split()
+    assert len(found) == len(ours) > 20
+    assert not [pair for pair, same in zip(ours, found, strict=True) if same != "True"]
+
+
+@pytest.mark.parametrize(
+    ("heading", "columns"), [("Settings of the client", (0, 1)), ("Options of `dthreading-server`", (0, 1))]
+)
+def test_settings_have_their_arguments_variables_and_keys(
+    released: Path, heading: str, columns: tuple[int, ...]
+) -> None:
+    """The reference says what the code does, so the two pages are compared."""
+
+    def settings(folder: Path) -> set[tuple[str, ...]]:
+        return {tuple(row[column] for column in columns) for row in rows("reference.md", heading, folder)}
+
+    assert len(settings(released)) > 5
+    assert settings(released) <= settings(ROOT)
+
+
+# --- the comparison ------------------------------------------------------------------------------------------------
+
+
+def missed(before: Surface, now: Surface) -> Iterator[str]:
+    """What somebody would miss."""
+    for name, said in before.items():
+        if name not in now:
+            yield f"{name} is gone"
+        else:
+            yield from (f"{name} {what}" for what in differences(name, said, now[name]))
+    for name in now.keys() - before.keys():
+        above = name.rpartition(" ")[0] if " --" in name else name.partition(" argument ")[0]
+        if now[name].get("required") and above in before:
+            yield f"{name} was not needed"
+
+
+def differences(name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    """What no longer holds of one name."""
+    if old["is"] != new["is"]:
+        yield f"was a {old['is']} and is a {new['is']}"
+        return
+    if old.get("takes") is not None:
+        yield from arguments(old["takes"], new["takes"])
+    if not set(old.get("kind of", ())) <= set(new.get("kind of", ())):
+        yield f"is no longer all of {old['kind of']}"
+    if old.get("value") is not None and old["value"] != new["value"]:
+        grown = name.endswith("_MAX") and new["value"] > old["value"]
+        fallen = name.endswith("_MIN") and new["value"] < old["value"]
+        if not grown and not fallen:
+            yield f"was {old['value']} and is {new['value']}"
+    if old["is"] == "option":
+        if (old["nargs"], old["default"]) != (new["nargs"], new["default"]):
+            yield f"took {old['nargs']}, else {old['default']}; and takes {new['nargs']}, else {new['default']}"
+        if new["required"] and not old["required"]:
+            yield "was not needed"
+        if new["choices"] is not None and not set(old["choices"] or ("anything",)) <= set(new["choices"]):
+            yield f"took {old['choices'] or 'anything'}, and takes {new['choices']}"
+
+
+def arguments(old: list[list[str | None]], new: list[list[str | None]]) -> Iterator[str]:
+    """Which calls were possible and are not."""
+    by_name = {name: (kind, default) for name, kind, default in new}
+    kinds = {kind for _, kind, _ in new}
+    for place, (name, kind, default) in enumerate(old):
+        if kind in {"VAR_POSITIONAL", "VAR_KEYWORD"}:
+            if kind not in kinds:
+                yield f"takes no further arguments ({name})"
+            continue
+        in_place = place < len(new) and str(new[place][1]).startswith("POSITIONAL")
+        if kind != "KEYWORD_ONLY" and not in_place and "VAR_POSITIONAL" not in kinds:
+            yield f"takes no argument in the place of {name}"
+        if kind != "POSITIONAL_ONLY":
+            if name not in by_name or by_name[name][0] == "POSITIONAL_ONLY":
+                if "VAR_KEYWORD" not in kinds:
+                    yield f"takes no {name}="
+            elif kind == "POSITIONAL_OR_KEYWORD" and in_place and new[place][0] != name:
+                yield f"has {name} in another place"
+        if name in by_name and default != by_name[name][1] and default is not None:
+            yield f"has another default for {name}: {by_name[name][1]}, not {default}"
+    known = {name for name, _, _ in old}
+    for name, kind, default in new:
+        if name not in known and default is None and not str(kind).startswith("VAR_"):
+            yield f"needs {name}"
+
+
+def one(*parameters: tuple[str, str, str | None]) -> dict[str, Any]:
+    return {"is": "function", "takes": [list(each) for each in parameters]}
+
+
+BOTH, NAMED = "POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY"
+OPTION = {"is": "option", "nargs": None, "default": "None", "required": False, "choices": ["a", "b"]}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        (one(("a", BOTH, None)), one(("a", BOTH, None), ("b", NAMED, "1")), None),
+        (one(("a", NAMED, "1")), one(("a", BOTH, "1")), None),
+        (one(("a", BOTH, None)), one(("x", BOTH, None)), "takes no a="),
+        (one(("a", BOTH, None)), one(("a", NAMED, None)), "takes no argument in the place of a"),
+        (one(("a", BOTH, "1"), ("b", BOTH, "2")), one(("b", BOTH, "2"), ("a", BOTH, "1")), "has a in another place"),
+        (one(("a", BOTH, "1")), one(("a", BOTH, "2")), "has another default for a"),
+        (one(), one(("a", BOTH, None)), "needs a"),
+        (one(), OPTION, "was a function"),
+        (OPTION, OPTION | {"choices": ["a", "b", "c"]}, None),
+        (OPTION, OPTION | {"choices": ["a"]}, "took ['a', 'b']"),
+        (OPTION, OPTION | {"required": True}, "was not needed"),
+        (OPTION, OPTION | {"nargs": "?"}, "took None"),
+        ({"is": "value", "value": 5}, {"is": "value", "value": 6}, "was 5 and is 6"),
+    ],
+)  # fmt: skip
+def test_the_comparison_tells_what_breaks_a_program_from_what_does_not(
+    old: dict[str, Any], new: dict[str, Any], said: str | None
+) -> None:
+    found = list(missed({"x": old}, {"x": new}))
+    assert len(found) >= 1 if said else not found
+    assert all(f"x {said}" in each for each in found[:1])
+
+
+def test_more_room_is_no_loss_and_less_is() -> None:
+    """A limit may rise, or fall where it is a least one."""
+    five, six = {"is": "value", "value": 5}, {"is": "value", "value": 6}
+    assert not list(missed({"A_MAX": five, "B_MIN": six}, {"A_MAX": six, "B_MIN": five}))
+    assert len(list(missed({"A_MAX": six, "B_MIN": five, "C": five}, {"A_MAX": five, "B_MIN": six}))) == 3

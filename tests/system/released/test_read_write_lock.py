@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Released replicas have no ReadWriteLock."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.system.programs import Programs
+from tests.system.released import revisions
+from tests.system.released.test_mixed_versions import group
+
+PROGRAM = """
+    try:
+        threading.ReadWriteLock(name="prices").reader.acquire()
+    except TypeError as error:
+        say(error)
+    say(threading.Lock(name="orders").acquire())
+"""
+
+
+def test_a_program_hears_what_it_takes_and_goes_on(release_0_1: Path, tmp_path: Path) -> None:
+    with group(release_0_1, memory=True) as cluster:
+        environment = cluster.client_environment() | revisions.environment(revisions.ROOT)
+        with Programs(environment, tmp_path) as start:
+            said = "ReadWriteLock 'prices': the group has this kind once all its replicas are of version 0.2.0 or later"
+            start(PROGRAM, DTHREADING_LEASE=120).ends(says=(said, "True"))
